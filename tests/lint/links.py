@@ -10,8 +10,7 @@ from pathlib import Path
 
 GUARDED = [
     "runtime-tokio/replication/database/src",
-    "runtime-tokio/services/apps/src/databases",
-    "runtime-tokio/services/apps/src/zones",
+    "runtime-tokio/replication/host/src",
 ]
 # Its types may be named: they open nothing.
 TYPES = r"(?:File|FileTimes|Metadata)\b"

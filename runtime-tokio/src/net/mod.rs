@@ -17,6 +17,8 @@ pub mod frame;
 pub(crate) mod handshakes;
 pub(crate) mod interfaces;
 pub mod link;
+#[doc(hidden)]
+pub mod messages;
 pub(crate) mod metrics;
 pub(crate) mod mux;
 pub(crate) mod peer_keys;

@@ -31,6 +31,8 @@ pub mod content;
 pub mod data_dir;
 pub mod diff;
 mod edge;
+#[doc(hidden)]
+pub mod follow;
 pub(crate) mod keep;
 pub mod keys;
 pub mod leadership;
@@ -39,7 +41,11 @@ pub mod lock;
 pub mod long;
 pub(crate) mod mesh;
 pub mod observe;
+#[doc(hidden)]
+pub mod peers;
 pub mod port;
+#[doc(hidden)]
+pub mod presence;
 mod progress;
 pub mod prune;
 pub mod read;

@@ -11,7 +11,8 @@ APPS = "core/apps/src"
 CLUSTER = "core/cluster/src"
 STORE = "core/store/src"
 API = "runtime-tokio/api"
-HOST = "runtime-tokio/services/apps/src"
+PROGRAMS = "runtime-tokio/programs/src"
+EVENTS = "runtime-tokio/services/events/src"
 LEVEL_1 = f"{CLUSTER}/registry/level.rs"
 LEVEL_3 = f"{CLUSTER}/registry/level/v3.rs"
 
@@ -83,17 +84,17 @@ LIMITS: dict[str, list[Row]] = {
         ("services in a stack", f"{APPS}/stack.rs:MAX_SERVICES"),
         ("containers in a stack", f"{APPS}/stack/health.rs:MAX_CONTAINERS"),
         ("ports that a stack publishes", f"{APPS}/stack.rs:MAX_PORTS"),
-        ("the size of an artifact", f"{HOST}/artifact.rs:MAX_BYTES"),
-        ("files in an artifact", f"{HOST}/artifact.rs:MAX_ENTRIES"),
+        ("the size of an artifact", f"{PROGRAMS}/artifact.rs:MAX_BYTES"),
+        ("files in an artifact", f"{PROGRAMS}/artifact.rs:MAX_ENTRIES"),
     ],
     "Events": [
         ("a subject", f"{APPS}/event.rs:MAX_SUBJECT_BYTES"),
         ("an event", f"{APPS}/event.rs:MAX_VALUE_BYTES"),
         ("events that a node can replay", f"{APPS}/event.rs:MAX_RECENT"),
         ("their total size", f"{APPS}/event.rs:MAX_RECENT_BYTES"),
-        ("subscribers per node", f"{HOST}/events/mod.rs:MAX_LISTENERS"),
+        ("subscribers per node", f"{EVENTS}/lib.rs:MAX_LISTENERS"),
         ("patterns per node; with more, it receives all events", f"{APPS}/event/following.rs:MAX_SUBJECTS"),
-        ("publishing nodes that a node follows, and subscribing ones", f"{HOST}/events/mod.rs:MAX_NODES"),
+        ("publishing nodes that a node follows, and subscribing ones", f"{EVENTS}/lib.rs:MAX_NODES"),
     ],
     "Listeners": [
         (

@@ -13,18 +13,18 @@ use quorate_core::apps::zone::Gate;
 use quorate_core::supervisor::protocol::Met;
 use quorate_core::supervisor::zones::endpoints;
 use quorate_core::supervisor::zones::promotion::{Options, Outcome};
+use quorate_programs::backend::stack::StackError;
+use quorate_programs::backend::stack::takeover::Original;
+use quorate_replica_host::databases::{Database, NodeContext};
+use quorate_replica_host::zones::{ZoneTicket, addresses, promote};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use quorate_runtime_tokio::trace;
 
-use crate::backend::stack::StackError;
-use crate::backend::stack::takeover::Original;
-use crate::databases::{Database, NodeContext};
 use crate::local_state::LocalState;
 use crate::move_traces;
 use crate::timeline::Moves;
-use crate::zones::{ZoneTicket, addresses, promote};
 
 /// Handle to the applications of a running node. Clones share the same state.
 #[derive(Clone, Debug)]

@@ -21,7 +21,11 @@ use quorate_core::apps::record::{APPS, View, encode};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
+use quorate_programs::images::Need;
+use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::node::follow::{Update, follow};
+use quorate_runtime_tokio::node::peers;
 use quorate_runtime_tokio::{Node, task};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
@@ -31,12 +35,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use crate::follow::{Update, follow};
-use crate::framing::{read_message, write_messages};
-use crate::images::Need;
+use crate::Apps;
 use crate::inspection::Inspector;
 use crate::provision::Purpose;
-use crate::{Apps, peers};
 
 const ROOM: &str = "app-instances";
 /// Timeout for a request to arrive, and for a verdict that needs no work.

@@ -19,14 +19,14 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep, timeout};
 
+use quorate_platform::clock::boot_ns;
+use quorate_programs::guard::Exit;
+use quorate_programs::guard::commands::{SideCommand, Streams};
+use quorate_replica_host::databases::Database;
+use quorate_replica_host::databases::errors::DatabaseError;
 use tracing::{info, warn};
 use tz::TimeZone;
 
-use crate::databases::Database;
-use crate::databases::errors::DatabaseError;
-use crate::guard::Exit;
-use crate::guard::boot_ns;
-use crate::guard::commands::{SideCommand, Streams};
 use crate::program::Program;
 use crate::program::commands::CommandError;
 use crate::registry::Registry;

@@ -2,20 +2,12 @@
 //!
 //! The decisions are made by a state machine, the [supervisor](quorate_core::supervisor). This crate
 //! is its host (`runner`), and performs the steps that start and stop an instance (`steps`).
-//! Replicated databases, which a program's commits wait for, are in
-//! [`databases`](self), and virtual IPs are in `address`. Each program runs under a watchdog
-//! ([`guard`]): a small process of this same binary that stops the program before its lease
-//! expires, even if the node has died.
+//! `quorate-programs` runs each program, under a watchdog ([`guard`]) that stops it before its lease
+//! expires, even if the node has died. `quorate-replica-host` has the [`Database`]s that its commits wait
+//! for, and the links to other [`zones`]. [`events`] and [`services`] are packages of their own too.
 //!
-//! [`output`] stores the output of programs, and [`logs`] serves it to other nodes. [`events`]
-//! implements publish/subscribe between programs. [`zones`] communicates with the other clusters that
-//! share an application.
-//!
-//! [`instances`] reaches a program from any node. [`secrets`], [`artifact`] and [`jobs`] are what their
-//! settings name.
-//!
-//! `backend` implements the ways to run a program: as a process, a systemd unit, a container or a
-//! Compose project, or through custom commands.
+//! [`instances`] reaches a program from any node, and [`logs`] serves its [`output`] to other nodes.
+//! [`secrets`], [`artifact`] and [`jobs`] are what their settings name.
 //!
 //! ```text
 //! DATA/apps/.images                   the container images that this node keeps, and later deletes
@@ -38,69 +30,59 @@
 
 // The simulated operator runs this package on simulated sockets, threads and processes.
 #[cfg(madsim)]
-extern crate quorate_madsim_tokio as hyper_util;
-#[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
 
-#[cfg(target_os = "linux")]
-mod address;
-#[cfg(not(target_os = "linux"))]
-#[path = "address/unsupported.rs"]
-mod address;
-pub mod artifact;
-mod backend;
-mod checks;
-mod command;
-mod databases;
-mod environment;
-pub mod events;
-mod executable;
-mod follow;
-mod framing;
-pub mod guard;
 mod handle;
-#[doc(hidden)]
-pub mod host_name;
-mod images;
 mod inspection;
 pub mod instances;
 pub mod jobs;
-mod libraries;
 mod local_state;
 pub mod logs;
 mod move_traces;
-pub mod output;
 mod partitions;
-mod peers;
 #[doc(hidden)]
 pub mod planted;
-mod presence;
-mod private;
-mod probe;
 mod program;
 mod provision;
-#[doc(hidden)]
-pub mod quoted;
-mod redaction;
-#[doc(hidden)]
-pub mod relay;
 mod ring;
 mod runner;
-mod sandbox;
 mod scrub;
 pub mod secrets;
-pub mod services;
 mod serving;
 mod standby_files;
 mod steps;
 mod support;
-pub mod terminal;
 pub mod timeline;
 mod tokens;
 pub mod usage;
-pub mod zones;
+
+pub mod artifact {
+    //! Packs and extracts an application's artifact.
+    pub use quorate_programs::artifact::{
+        MAX_BYTES, MAX_ENTRIES, Select, is_occupied, link_above, pack, pack_parts, pack_selected,
+    };
+}
+
+pub mod guard {
+    //! The watchdog, which stops a program before its lease expires.
+    pub use quorate_programs::guard::{OWN, run_if_asked};
+}
+
+pub mod output {
+    //! The stored output of programs.
+    #[expect(deprecated, reason = "`Said` was released")]
+    pub use quorate_programs::output::{MAX_BYTES, ProgramOutput, Said, last_lines};
+}
+
+pub mod zones {
+    //! Links to the other clusters that share an application.
+    #[expect(deprecated, reason = "`Pass` was released")]
+    pub use quorate_replica_host::zones::{
+        Met, Pass, STOPPED_THERE, VOID_TICKET, ZoneTicket, is_reachable,
+    };
+}
 
 pub mod registry {
     //! Registry operations for the commands that manage applications.
@@ -110,26 +92,32 @@ pub mod registry {
         quorate_core::procedures::Registry<quorate_runtime_tokio::node::cluster::Cluster>;
 }
 
-#[doc(hidden)]
-pub use backend::stack::commands::RESTART as RESTART_SERVICE;
-#[doc(hidden)]
-pub use backend::stack::takeover::Original;
-#[doc(hidden)]
-pub use backend::stack::{StackError, output_name};
-pub use databases::Database;
-pub use databases::damage::Damage;
-#[doc(hidden)]
-pub use databases::errors::{DatabaseError, VolumeError};
-pub use databases::ownership::apply_ownership;
-pub use databases::pending_restore::{PreparedRestore, ReplaceError, Source, StagedRestore};
-pub use databases::restore::RestoreError;
-pub use databases::snapshot::{Baseline, SnapshotFile};
-#[doc(hidden)]
-pub use databases::volume::{Export, Import};
 pub use handle::{Apps, promote_zone};
 #[doc(hidden)]
 pub use provision::remove_leftover_secrets;
 pub use quorate_database::{Pages, find_corruption};
+pub use quorate_discovery as services;
+pub use quorate_events as events;
+#[doc(hidden)]
+pub use quorate_programs::backend::stack::commands::RESTART as RESTART_SERVICE;
+#[doc(hidden)]
+pub use quorate_programs::backend::stack::takeover::Original;
+#[doc(hidden)]
+pub use quorate_programs::backend::stack::{StackError, output_name};
+#[doc(hidden)]
+pub use quorate_programs::{host_name, quoted, relay, terminal};
+pub use quorate_replica_host::databases::Database;
+pub use quorate_replica_host::databases::damage::Damage;
+#[doc(hidden)]
+pub use quorate_replica_host::databases::errors::{DatabaseError, VolumeError};
+pub use quorate_replica_host::databases::ownership::apply_ownership;
+pub use quorate_replica_host::databases::pending_restore::{
+    PreparedRestore, ReplaceError, Source, StagedRestore,
+};
+pub use quorate_replica_host::databases::restore::RestoreError;
+pub use quorate_replica_host::databases::snapshot::{Baseline, SnapshotFile};
+#[doc(hidden)]
+pub use quorate_replica_host::databases::volume::{Export, Import};
 pub use scrub::Scrubbed;
 pub use support::check_platform;
 pub use tokens::APP_TOKEN_PREFIX;
@@ -139,6 +127,8 @@ use std::time::Duration;
 
 use quorate_platform::is_portable;
 use quorate_platform::process::own_executable;
+use quorate_programs::{address, images};
+use quorate_replica_host::databases::NodeContext;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::streams::Streams;
@@ -148,7 +138,6 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use databases::NodeContext;
 use runner::Runner;
 
 /// Name of the applications directory inside a node's data directory.

@@ -6,16 +6,16 @@ use quorate_core::apps::record::Report;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::Time;
 use quorate_core::machine::sorted::SortedMap;
+use quorate_replica_host::databases::Database;
+use quorate_replica_host::zones::StandbyScrubber;
 use quorate_runtime_tokio::clock::Clock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::databases::Database;
 use crate::move_traces::Activations;
 use crate::provision::Provisions;
 use crate::serving::Serving;
 use crate::tokens::Tokens;
-use crate::zones::StandbyScrubber;
 
 /// The local state that [`Apps`](crate::Apps) reads.
 #[derive(Clone, Debug)]

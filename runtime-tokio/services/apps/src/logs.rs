@@ -9,7 +9,9 @@ use std::time::Duration;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
+use quorate_programs::output::{JOBS, MAX_BYTES, ProgramOutput, last_lines};
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::net::messages::{Trailing, read_with_trailer, write_messages};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,9 +22,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::DIR;
-use crate::framing::{Trailing, read_with_trailer, write_messages};
-use crate::output::JOBS;
-use crate::output::{MAX_BYTES, ProgramOutput, last_lines};
 use crate::timeline::Moves;
 
 /// The endpoint for output requests between nodes.

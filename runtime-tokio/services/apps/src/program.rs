@@ -19,6 +19,13 @@ use nix::unistd::Pid;
 use quorate_core::apps::artifact::expand;
 use quorate_core::apps::definition::Definition;
 use quorate_core::replication::local::Lag;
+use quorate_programs::backend::stack::Snapshot;
+use quorate_programs::backend::{self};
+use quorate_programs::guard::commands::SideCommand;
+use quorate_programs::guard::{GUARD, KILL_WATCHDOG, Spec, WatchdogCommand, WatchdogEvent, group};
+use quorate_programs::probe::Probe;
+use quorate_replica_host::databases::Database;
+use quorate_replica_host::databases::volume::Barrier;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -30,12 +37,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::commands::{CommandError, Commands, MAX_COMMANDS, Request, RunningCommand};
 use self::stop::StopStatus;
-use crate::backend::{self, stack::Snapshot};
-use crate::databases::Database;
-use crate::databases::volume::Barrier;
-use crate::guard::commands::SideCommand;
-use crate::guard::{GUARD, KILL_WATCHDOG, Spec, WatchdogCommand, WatchdogEvent, group};
-use crate::probe::Probe;
 
 /// Time that a watchdog gets to kill its program before it is killed itself.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,7 +110,7 @@ impl Program {
         (databases, barrier): (Vec<Database>, Option<Barrier>),
         probe: Option<Probe>,
     ) -> io::Result<Program> {
-        crate::private::create(folder)?;
+        quorate_programs::private::create(folder)?;
         let stop_ms = spec.stop_ms;
         let has_data = !databases.is_empty() || barrier.is_some();
         let until = until.map(|until| LeaseDeadline {

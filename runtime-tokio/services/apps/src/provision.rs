@@ -20,6 +20,20 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
 use quorate_platform::users;
+use quorate_programs::artifact::checksums::Checksums;
+use quorate_programs::artifact::{Census, writes};
+use quorate_programs::backend::find_user;
+use quorate_programs::backend::images::ImageError;
+use quorate_programs::backend::stack::StackError;
+use quorate_programs::executable::{self, Defect};
+use quorate_programs::host_name::{self, HostNameError};
+use quorate_programs::images::{Images, Need};
+use quorate_programs::libraries::Libraries;
+use quorate_programs::private::SECRETS;
+use quorate_programs::redaction::Redactor;
+use quorate_programs::{artifact, private};
+use quorate_replica_host::databases::damage::DamageReporter;
+use quorate_replica_host::databases::path_of;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::task;
@@ -28,21 +42,8 @@ use tokio::sync::{OnceCell, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use crate::artifact::checksums::Checksums;
-use crate::artifact::{Census, writes};
-use crate::backend::find_user;
-use crate::backend::images::ImageError;
-use crate::backend::stack::StackError;
-use crate::databases::damage::DamageReporter;
-use crate::databases::path_of;
-use crate::executable::{self, Defect};
-use crate::host_name::{self, HostNameError};
-use crate::images::{Images, Need};
-use crate::libraries::Libraries;
-use crate::private::SECRETS;
-use crate::redaction::Redactor;
+use crate::RETRY;
 use crate::secrets::{SecretError, Secrets};
-use crate::{RETRY, artifact, private};
 
 /// The directory of the extracted artifacts, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
@@ -97,6 +98,8 @@ pub(crate) enum ProvisionError {
     Image(#[from] ImageError),
     #[error(transparent)]
     Stack(#[from] StackError),
+    #[error("its Compose project cannot be read, so run `quorate deploy` again: {0}")]
+    ProjectSecret(SecretError),
 }
 
 impl From<NodeError> for ProvisionError {

@@ -59,7 +59,7 @@ impl RingSocket {
         address: Option<String>,
         command_tx: mpsc::Sender<Command>,
     ) -> io::Result<RingSocket> {
-        crate::private::create(folder)?;
+        quorate_programs::private::create(folder)?;
         let own = folder.join(SOCKET);
         match fs::remove_file(&own) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -18,10 +18,18 @@ use quorate_core::machine::{Cx, Events, Input, Machine, NodeId};
 use quorate_core::supervisor::{
     Command, Config, Event, Notice, Output, Supervisor, Task, ZoneReply,
 };
+use quorate_discovery::offers::Offers;
+use quorate_discovery::prometheus::host_and_port;
+use quorate_platform::clock::boot_ns;
+use quorate_programs::sandbox;
+use quorate_replica_host::databases::errors::DatabaseError;
+use quorate_replica_host::databases::{Database, Databases, NodeContext};
+use quorate_replica_host::zones::{self, IncomingRequest, Standbys};
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::port::Calls;
+use quorate_runtime_tokio::node::presence::{EphemeralKeys, KeyRequest};
 use quorate_runtime_tokio::task;
 use quorate_runtime_tokio::trace;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -31,18 +39,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::Apps;
-use crate::databases::errors::DatabaseError;
-use crate::databases::{Database, Databases, NodeContext};
-use crate::guard::boot_ns;
 use crate::instances::{Instances, Refusal};
 use crate::local_state::LocalState;
 use crate::partitions::Partitions;
-use crate::presence::{EphemeralKeys, KeyRequest};
-use crate::sandbox;
-use crate::services::offers::Offers;
-use crate::services::prometheus::host_and_port;
 use crate::steps::Steps;
-use crate::zones::{self, IncomingRequest, Standbys};
+use crate::support::advertise_features;
 
 /// Capacity of each of the runner's queues.
 const QUEUE: usize = 1_024;
@@ -104,6 +105,7 @@ impl Runner {
         let ((replica_tx, replicas), (finished_tx, finished)) =
             (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
         let offers = Offers::new(node.clone(), keys_tx.clone());
+        advertise_features(node.id(), &keys_tx);
         let databases = Databases::new(node_context.clone(), keys_tx, replica_tx);
         let standbys = Standbys::new(node_context.clone(), streams.clone());
         let config =
@@ -403,7 +405,8 @@ impl Runner {
         match event {
             agent::Event::Report { app, report } => {
                 if let Some(report) = &report {
-                    let why = (!report.why.is_empty()).then(|| crate::quoted::conceal(&report.why));
+                    let why = (!report.why.is_empty())
+                        .then(|| quorate_programs::quoted::conceal(&report.why));
                     let stop = report.details.as_ref().map(|it| it.stop.as_str());
                     let stop = stop.filter(|it| !it.is_empty());
                     info!(%app, state = ?report.state, token = report.token, why, stop, "application");
@@ -489,7 +492,7 @@ async fn stage(
 }
 
 fn log_notice(app: &Name, notice: &Notice) {
-    let text = crate::quoted::conceal(&notice.to_string());
+    let text = quorate_programs::quoted::conceal(&notice.to_string());
     if notice.is_warning() {
         warn!(%app, "{text}");
     } else {

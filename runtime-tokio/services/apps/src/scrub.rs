@@ -7,17 +7,17 @@ use std::time::Duration;
 use quorate_core::apps::record::{App, State};
 use quorate_core::apps::replicas::may_extract;
 use quorate_core::apps::words::Name;
+use quorate_replica_host::databases::damage::{Damage, DamageReporter};
+use quorate_replica_host::databases::scrub::{ClosedReplica, DatabasePart, Progress};
+use quorate_replica_host::databases::{directories, path_of};
+use quorate_replica_host::zones::StandbyScrubber;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use crate::databases::damage::{Damage, DamageReporter};
-use crate::databases::scrub::{ClosedReplica, DatabasePart, Progress};
-use crate::databases::{directories, path_of};
 use crate::handle::Apps;
 use crate::provision::scrub::ArtifactPart;
 use crate::registry::Registry;
 use crate::standby_files::Extracted;
-use crate::zones::StandbyScrubber;
 
 /// A replica that does not answer in this time is skipped.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,13 +9,13 @@ pub use quorate_core::procedures::secrets::{Known, PREFIX, VALUES, key};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::{secret, wall};
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Read, WriteOptions};
+use quorate_runtime_tokio::node::follow::{Update, follow};
 use quorate_secrets::{Sealed, Value};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use crate::RETRY;
-use crate::follow::{Update, follow};
 
 /// How long a new node waits for another to encrypt a secret for it.
 const SHARING_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,13 +9,13 @@ use quorate_core::apps::jobs::Job;
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::bug;
+use quorate_programs::backend::stack::Running;
 use quorate_runtime_tokio::{Node, task};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
-use crate::backend::stack::Running;
 use crate::jobs::Scheduler;
 use crate::program::Program;
 use crate::provision::Provisions;

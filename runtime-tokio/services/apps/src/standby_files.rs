@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
 use quorate_files::{Config, StandbyCheck, extract_on_standby};
+use quorate_replica_host::databases::damage::DamageReporter;
+use quorate_replica_host::databases::scrub::{ExtractedPass, Progress};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
-
-use crate::databases::damage::DamageReporter;
-use crate::databases::scrub::{ExtractedPass, Progress};
 
 /// Minimum interval between two extractions.
 const INTERVAL: Duration = Duration::from_secs(2);

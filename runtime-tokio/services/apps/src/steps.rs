@@ -24,6 +24,15 @@ use quorate_core::apps::ring::words::ToProgram;
 use quorate_core::apps::words::{Mode, Name, Ready, Span};
 use quorate_core::machine::bug;
 use quorate_core::machine::sorted::SortedMap;
+use quorate_discovery::offers::Offers;
+use quorate_programs::address::VirtualIps;
+use quorate_programs::artifact::{placeholders, writes};
+use quorate_programs::checks::Checker;
+use quorate_programs::guard::{Spec, group};
+use quorate_programs::images::Images;
+use quorate_programs::probe::Probe;
+use quorate_programs::{backend, command, environment, host_name, quoted};
+use quorate_replica_host::databases::{Database, directories, path_of, variables, volume};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
@@ -31,24 +40,15 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::address::VirtualIps;
-use crate::artifact::placeholders;
-use crate::artifact::writes;
-use crate::checks::Checker;
-use crate::databases::{Database, directories, path_of, variables, volume};
-use crate::guard::{Spec, group};
-use crate::images::Images;
 use crate::inspection::Inspector;
-use crate::probe::Probe;
+use crate::jobs;
 use crate::program::Program;
 use crate::provision::Provisions;
 use crate::ring::{RingSocket, address};
-use crate::services::offers::Offers;
 use crate::serving::Serving;
 use crate::standby_files::keep_extracted;
 use crate::support::check_platform;
 use crate::tokens::Tokens;
-use crate::{backend, command, environment, host_name, jobs, quoted};
 
 /// Interval between readiness checks while a program is starting.
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);
@@ -139,7 +139,7 @@ impl Steps {
     /// Kills the processes that a previous run of this node left without a watchdog, because they
     /// have no lease.
     pub(crate) async fn kill_leftovers(&self) {
-        crate::private::close_all(&self.folder);
+        quorate_programs::private::close_all(&self.folder);
         if !cfg!(madsim) {
             volume::clean_up_all(&self.guard, &self.folder).await;
         }
@@ -291,7 +291,7 @@ impl Steps {
         databases.extend(archive);
         let folder = self.folder.join(app.as_str());
         if definition.user.is_some() {
-            crate::private::close_all(&self.folder);
+            quorate_programs::private::close_all(&self.folder);
         }
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);

@@ -8,8 +8,7 @@ use quorate_core::apps::record::{
 use quorate_core::apps::settings::{COMMANDS, HOST_NAMES};
 use quorate_core::apps::{deploy, image, stack, volumes};
 use quorate_core::machine::NodeId;
-
-use crate::presence::EphemeralKeys;
+use quorate_runtime_tokio::node::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {

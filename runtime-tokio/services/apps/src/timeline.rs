@@ -17,7 +17,9 @@ use quorate_core::membership::State;
 use quorate_core::supervisor::PRESENCE_TTL_MS;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;
+use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::node::follow::{Update, follow};
 use quorate_runtime_tokio::task;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -25,9 +27,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
-
-use crate::follow::{Update, follow};
-use crate::framing::{read_message, write_messages};
 
 /// The endpoint for timeline requests between nodes.
 const ROOM: &str = "app-timeline";

@@ -9,10 +9,9 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
+use quorate_programs::backend::find_user;
 use quorate_runtime_tokio::host::secret;
 use tokio::sync::watch;
-
-use crate::backend::find_user;
 
 /// The prefix of a confined program's token, which has the form `qra_APP_SECRET`.
 pub const APP_TOKEN_PREFIX: &str = "qra_";

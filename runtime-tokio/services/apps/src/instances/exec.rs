@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::host::secret;
+use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::task;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Instances, MAX_MESSAGE_BYTES, Refusal, Request, TIMEOUT, send_verdict};
 use crate::Apps;
-use crate::framing::{read_message, write_messages};
 
 #[cfg_attr(any(not(target_os = "linux"), madsim), path = "exec/unsupported.rs")]
 mod pipes;
@@ -63,7 +63,7 @@ impl Instances {
         self.exec_with(node, app, run, false).await
     }
 
-    /// Like [`exec`](Self::exec). With a terminal, the input must be [encoded](crate::terminal) for that.
+    /// Like [`exec`](Self::exec). With a terminal, the input must be [encoded](quorate_programs::terminal) for that.
     pub async fn exec_with(
         &self,
         node: NodeId,

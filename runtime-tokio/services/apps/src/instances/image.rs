@@ -7,15 +7,15 @@ use quorate_core::apps::definition::ARTIFACT_TIMEOUT_MS;
 use quorate_core::apps::image::choice::{Details, Found};
 use quorate_core::apps::image::{Presence, is_pinned};
 use quorate_core::machine::NodeId;
+use quorate_programs::backend::images::{self as engine, Image, ImageError};
+use quorate_programs::images::Need;
+use quorate_runtime_tokio::net::messages::{Trailing, read_with_trailer, write_messages};
 use quorate_runtime_tokio::net::streams::Stream;
 use tokio::time::timeout;
 use tracing::debug;
 
 use super::{Instances, MAX_MESSAGE_BYTES, Refusal, Request, TIMEOUT, send_verdict};
 use crate::Apps;
-use crate::backend::images::{self as engine, Image, ImageError};
-use crate::framing::{Trailing, read_with_trailer, write_messages};
-use crate::images::Need;
 
 /// How long a registry may take to confirm a digest whose layers the node has.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);

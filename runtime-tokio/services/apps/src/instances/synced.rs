@@ -5,9 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use quorate_replica_host::databases::errors::VolumeError;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::databases::errors::VolumeError;
 
 /// Maximum number of bytes that wait for one sync. A long response needs a sync for each such part.
 const MAX_HELD_BYTES: usize = 4 << 20;

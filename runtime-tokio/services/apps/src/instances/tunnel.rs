@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_programs::probe::Probe;
 use quorate_runtime_tokio::net::streams::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::net::TcpStream;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use super::synced::Synced;
 use super::{Instances, Refusal, Request, TIMEOUT, send_verdict};
 use crate::Apps;
-use crate::probe::Probe;
 
 /// A byte stream in both directions.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::Stream;
 use tokio::time::timeout;
 
 use super::{Instances, MAX_MESSAGE_BYTES, Refusal, Request, send_verdict};
-use crate::framing::{read_message, write_messages};
 use crate::usage::Sample;
 use crate::{Apps, Database};
 

@@ -106,7 +106,7 @@ impl Root {
             if cancelled.is_cancelled() {
                 return Err(ErrorKind::Interrupted.into());
             }
-            crate::private::create_passable(&path)?;
+            quorate_programs::private::create_passable(&path)?;
             if link.is_symlink() {
                 fs::remove_file(&link)?;
             }

@@ -18,6 +18,7 @@ use quorate_core::apps::ring::{Partition, RingInput};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::membership::State;
+use quorate_replica_host::databases::path_of;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::task;
@@ -28,7 +29,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use crate::databases::path_of;
 use disk::Root;
 
 /// Maximum number of directories that a node sends at a time. Further requests are retried.

@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes};
 use quorate_core::apps::partition_data::{DirectoryId, Location, Progress};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout};
 
 use super::archive::{self, Digest};
 use super::disk::Root;
-use crate::framing::{read_message, write_messages};
 
 pub(super) const ROOM: &str = "ring-data";
 /// Maximum size of the data in a frame, in bytes.

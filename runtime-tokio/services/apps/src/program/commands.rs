@@ -1,16 +1,15 @@
-//! The node's side of the [commands that run beside a program](crate::guard::commands).
+//! The node's side of the [commands that run beside a program](quorate_programs::guard::commands).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::apps::artifact::expand;
+use quorate_programs::guard::commands::SideCommand;
+use quorate_programs::guard::{Exit, WatchdogCommand};
+use quorate_replica_host::databases::volume::Barrier;
 use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
-
-use crate::databases::volume::Barrier;
-use crate::guard::commands::SideCommand;
-use crate::guard::{Exit, WatchdogCommand};
 
 /// Time that a command gets to exit after SIGTERM, unless its program gets more.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(10);

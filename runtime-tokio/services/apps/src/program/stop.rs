@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::words::Name;
+use quorate_replica_host::databases::volume::Barrier;
 use quorate_runtime_tokio::task;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -12,7 +13,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Program;
 use super::commands::Request;
-use crate::databases::volume::Barrier;
 
 /// Interval at which the watchdog learns how long a stopping program has waited for its volumes.
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(50);

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_core::apps::definition::Definition;
+use quorate_programs::artifact::checksums::is_gone;
+use quorate_replica_host::databases::damage::DamageReporter;
+use quorate_replica_host::databases::scrub::Progress;
 
 use super::{Provisions, Purpose, blocking, lock};
-use crate::artifact::checksums::is_gone;
-use crate::databases::damage::DamageReporter;
-use crate::databases::scrub::Progress;
 
 /// An application's current artifact, as a part of a scrub.
 pub(crate) struct ArtifactPart {

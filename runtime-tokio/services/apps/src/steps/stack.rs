@@ -9,19 +9,19 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::stack::health::{Judge, Verdict, services};
 use quorate_core::apps::stack::{OUTPUT_NAME, VOLUME};
 use quorate_core::apps::words::{Name, Span};
+use quorate_programs::backend::stack::commands::{RELEASE, UP};
+use quorate_programs::backend::stack::{Plan, Snapshot, find_compose};
+use quorate_programs::guard::Exit;
+use quorate_programs::guard::commands::{SideCommand, Streams};
+use quorate_programs::probe::{Probe, ProbeError};
+use quorate_replica_host::databases::{Database, volume};
 use quorate_runtime_tokio::{Node, task};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{READINESS_INTERVAL, REPORT_EVERY, Steps};
-use crate::backend::stack::commands::{RELEASE, UP};
-use crate::backend::stack::{Plan, Snapshot, find_compose};
-use crate::databases::{Database, volume};
-use crate::guard::Exit;
-use crate::guard::commands::{SideCommand, Streams};
 use crate::jobs::{self, ReleaseError};
-use crate::probe::{Probe, ProbeError};
 use crate::program::commands::CommandError;
 use crate::program::{Program, ProgramEnded};
 use crate::provision::{ProvisionError, Provisions};
@@ -169,7 +169,7 @@ impl Start {
         }
     }
 
-    async fn write_plan(&self) -> Result<(), crate::StackError> {
+    async fn write_plan(&self) -> Result<(), StartError> {
         let Start { provisions, definition, .. } = self;
         let stack = definition.stack.clone().expect("only a stack has this step");
         let name: Name = VOLUME.parse().expect("it is a valid name");
@@ -183,7 +183,7 @@ impl Start {
             volume: volume::host_path(&provisions.folder, definition, &name),
         };
         let folder = provisions.folder.join(definition.name.as_str());
-        crate::backend::stack::blocking(move || plan.write(&folder)).await
+        Ok(quorate_programs::backend::stack::blocking(move || plan.write(&folder)).await?)
     }
 
     /// Runs the release command if it is due. A deploy gets a restore point in either case.

@@ -8,6 +8,8 @@ use std::time::Duration;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use quorate_core::hash::Hash;
+use quorate_programs::backend::side::NOT_STARTED;
+use quorate_programs::guard::commands::{SideCommand, Streams};
 use quorate_runtime_tokio::host::secret;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe::{OpenOptions, Receiver, Sender};
@@ -15,8 +17,6 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Output, PIECE_BYTES};
-use crate::backend::side::NOT_STARTED;
-use crate::guard::commands::{SideCommand, Streams};
 use crate::program::Program;
 use crate::program::commands::{CommandError, RunningCommand};
 

@@ -1,0 +1,119 @@
+//! A program's cgroup, through which the kernel tracks all of the program's processes.
+//!
+//! The watchdog and the backup watchdog kill all descendants of a program. If both are killed at
+//! the same moment, only the program itself dies with them. So if this node may create cgroups,
+//! each program starts in its own, whose path is stored in the application's directory (`group`).
+//! The node then kills everything in that cgroup, immediately if it is running, or else at its next
+//! start.
+//!
+//! Root may create cgroups, and so may a user with a delegated subtree (`Delegate=yes` in a unit).
+//! Only resource limits need a cgroup.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use quorate_core::apps::process::Limits;
+use tokio::time::sleep;
+
+use crate::backend::limits::{self, LimitsError};
+
+/// The file in an application's directory that contains the path of its cgroup.
+const PATH_FILE: &str = "group";
+/// Interval between checks that all processes have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Returns the cgroup of this process, or `None` if no cgroup v2 hierarchy is mounted.
+fn own() -> Option<PathBuf> {
+    if quorate_platform::is_portable() {
+        return None;
+    }
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+    let parse_mount = |line: &str| {
+        let (mount, kind) = line.split_once(" - ")?;
+        let mut words = mount.split(' ').skip(3);
+        let (root, at) = (words.next()?, words.next()?);
+        let below = Path::new("/").join(group).strip_prefix(root).ok()?.to_owned();
+        kind.starts_with("cgroup2 ").then(|| Path::new(at).join(below))
+    };
+    mounts.lines().find_map(parse_mount)
+}
+
+/// Creates a cgroup for the application in `folder`, if permitted. Fails if `limits` need one.
+pub(super) fn create(folder: &Path, limits: Limits) -> Result<Option<PathBuf>, LimitsError> {
+    if limits.is_empty() {
+        return Ok(own().and_then(|own| create_in(&own, folder)));
+    }
+    let parent = limits::parent_for(own(), limits)?;
+
+    let group = create_in(&parent, folder).ok_or_else(|| LimitsError::Create(parent.clone()))?;
+    limits::apply(&group, limits).map_err(|error| LimitsError::Apply(parent, error))?;
+    Ok(Some(group))
+}
+
+/// Returns the name of the cgroup for the application in `folder`, and the one that earlier versions
+/// gave it.
+fn names(folder: &Path) -> Option<[String; 2]> {
+    use std::os::unix::fs::MetadataExt;
+
+    let folder = folder.canonicalize().ok()?;
+    // Several nodes on one machine may run applications with the same name, and on separate file
+    // systems their directories may have the same inode number.
+    let metadata = fs::metadata(&folder).ok()?;
+    let earlier = format!("quorate-{}-{}", folder.file_name()?.to_str()?, metadata.ino());
+    Some([format!("{earlier}-{}", metadata.dev()), earlier])
+}
+
+/// Returns the application's cgroup. A path that is damaged, or was copied from another node's
+/// directory, is not used.
+fn find(folder: &Path) -> Option<PathBuf> {
+    let names = names(folder)?;
+    let is_ours = |group: &PathBuf| group.is_dir() && names.iter().any(|it| group.ends_with(it));
+    let noted = fs::read_to_string(folder.join(PATH_FILE)).ok().map(PathBuf::from);
+    noted.filter(is_ours).or_else(|| Some(own()?.join(&names[0])))
+}
+
+fn create_in(parent: &Path, folder: &Path) -> Option<PathBuf> {
+    let [name, _] = names(folder)?;
+    let group = parent.join(name);
+    match fs::create_dir(&group) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return None,
+        _ => {}
+    }
+    fs::write(folder.join(PATH_FILE), group.to_str()?).ok()?;
+    Some(group)
+}
+
+/// Moves a process, and so all of its future descendants, into a cgroup.
+pub(super) fn add(group: &Path, process: Pid) -> io::Result<()> {
+    fs::write(group.join("cgroup.procs"), process.to_string())
+}
+
+/// Kills all processes in the cgroup of the application in `folder`, if it has one, and removes the
+/// cgroup.
+pub async fn kill_all(folder: &Path) {
+    let note = folder.join(PATH_FILE);
+    let Some(group) = find(folder) else { return };
+    let is_there = || fs::read_to_string(group.join("cgroup.events"));
+    while is_there().is_ok_and(|events| events.contains("populated 1")) {
+        // Since Linux 5.14, `cgroup.kill` kills all processes at once, including those in child
+        // cgroups.
+        if fs::write(group.join("cgroup.kill"), "1").is_err() {
+            let left = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+            if left.is_empty() {
+                break;
+            }
+            for id in left.lines().filter_map(|id| id.parse().ok()) {
+                let _ = kill(Pid::from_raw(id), Signal::SIGKILL);
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let _ = fs::remove_dir(group);
+    let _ = fs::remove_file(note);
+}

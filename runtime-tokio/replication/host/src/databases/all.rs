@@ -1,0 +1,156 @@
+//! The set of replicas that are open on this node.
+
+use std::sync::Arc;
+
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::View;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::sorted::SortedMap;
+use quorate_core::replication::Registered;
+use quorate_core::replication::local::Status;
+use quorate_core::supervisor::ReplicaContext;
+use quorate_runtime_tokio::node::presence::EphemeralKeys;
+use quorate_runtime_tokio::task;
+use tokio::sync::{mpsc, watch};
+
+use super::{Database, DatabaseSpec, NodeContext};
+
+/// A replica's settings from the supervisor.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Context {
+    pub(super) others: ReplicaContext,
+    /// Whether the replica is closing because the application was stopped or removed.
+    pub(super) stopped: bool,
+    /// On the primary: the progress of a file archive.
+    pub(super) files: String,
+    /// On the primary: the watchdog's warnings about the program's data.
+    pub(super) warnings: Vec<String>,
+    /// On the primary: when the latest snapshot was last known to be current, and why no newer one
+    /// was taken.
+    pub(super) snapshot: (Option<u64>, String),
+    /// On the primary: the definition with which the volumes are mounted.
+    pub(super) definition: Option<Arc<Definition>>,
+}
+
+/// All database replicas that are open on this node.
+#[derive(Debug)]
+pub struct Databases {
+    node_context: NodeContext,
+    keys: EphemeralKeys,
+    /// Receives the name of an application whenever one of its replicas has a new status.
+    changes: mpsc::Sender<Name>,
+    /// Each replica, with the last status that the supervisor was given.
+    all: SortedMap<Name, Vec<(Database, Option<Status>)>>,
+    /// Publishes the replicas to other tasks.
+    published: watch::Sender<SortedMap<Name, Vec<Database>>>,
+}
+
+impl Drop for Databases {
+    fn drop(&mut self) {
+        // Receivers keep the last value, which would keep the replicas open.
+        self.published.send_replace(SortedMap::new());
+    }
+}
+
+impl Databases {
+    pub fn new(
+        node_context: NodeContext,
+        keys: EphemeralKeys,
+        changes: mpsc::Sender<Name>,
+    ) -> Databases {
+        let (all, published) = (SortedMap::new(), watch::Sender::default());
+        Databases { node_context, keys, changes, all, published }
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<SortedMap<Name, Vec<Database>>> {
+        self.published.subscribe()
+    }
+
+    /// Returns an application's open databases, sorted by name.
+    pub fn of(&self, app: &Name) -> Vec<Database> {
+        self.all.get(app).into_iter().flatten().map(|(database, _)| database.clone()).collect()
+    }
+
+    pub fn get(&self, app: &Name, name: &Name) -> Option<&Database> {
+        self.all.get(app)?.iter().map(|(database, _)| database).find(|it| it.name() == name)
+    }
+
+    /// Returns the statuses of an application's replicas that have changed since the last call.
+    pub fn new_statuses(&mut self, app: &Name) -> Vec<(Name, Option<Status>)> {
+        let changed = |(database, last): &mut (Database, Option<Status>)| {
+            let status = database.status.borrow().clone();
+            (std::mem::replace(last, status.clone()) != status)
+                .then(|| (database.name().clone(), status))
+        };
+        self.all.get_mut(app).into_iter().flatten().filter_map(changed).collect()
+    }
+
+    pub fn open(&mut self, definition: &Definition) {
+        let app = &definition.name;
+        let specs = definition
+            .database
+            .keys()
+            .filter_map(|name| DatabaseSpec::of(&self.node_context, definition, name));
+        let open = |spec| {
+            let keys = Some(self.keys.clone());
+            let database =
+                Database::open(self.node_context.clone(), spec, Context::default(), keys);
+            let (mut status, changes, app) =
+                (database.status.clone(), self.changes.clone(), app.clone());
+            task::spawn(async move {
+                while status.changed().await.is_ok() && changes.send(app.clone()).await.is_ok() {}
+            });
+            (database, None)
+        };
+        self.all.insert(app.clone(), specs.map(open).collect());
+        self.published.send_modify(|all| drop(all.insert(app.clone(), self.of(app))));
+    }
+
+    /// Ends the repairs for removed applications, and those of replicas that will not be opened again.
+    pub fn abandon_leftovers(&self, view: &View) {
+        self.node_context.damage.abandon(|name, folder| {
+            let own = self.node_context.folder.join(name.as_str());
+            let is_replica = ["database", "past"].iter().any(|it| folder.starts_with(own.join(it)));
+            let is_open = self.all.contains_key(name);
+            view.app(name).is_some_and(|app| !is_replica || is_open || app.rests())
+        });
+    }
+
+    pub fn close(&mut self, app: &Name, stopped: bool) {
+        for (database, _) in self.all.get(app).into_iter().flatten() {
+            database.context.send_modify(|context| context.stopped = stopped);
+        }
+        self.all.remove(app);
+        self.published.send_modify(|all| drop(all.remove(app)));
+    }
+}
+
+impl Database {
+    #[doc(hidden)]
+    pub fn set_context(&self, others: ReplicaContext) {
+        self.context.send_modify(|context| context.others = others);
+    }
+
+    #[doc(hidden)]
+    pub fn report_warnings(&self, warnings: &[String]) {
+        self.context.send_modify(|context| warnings.clone_into(&mut context.warnings));
+    }
+
+    #[doc(hidden)]
+    pub fn report_files(&self, status: &str) {
+        self.context.send_modify(|context| status.clone_into(&mut context.files));
+    }
+
+    /// Publishes in the primary's status when the latest snapshot was last known to be current,
+    /// and a warning, which may be empty.
+    pub fn report_snapshot(&self, current_ms: Option<u64>, warning: &str) {
+        let status = (current_ms, warning.to_owned());
+        self.context
+            .send_if_modified(|it| std::mem::replace(&mut it.snapshot, status.clone()) != status);
+    }
+
+    #[doc(hidden)]
+    pub fn register(&self, set: Registered) {
+        self.registered.send_replace(Some(set));
+    }
+}

@@ -1,0 +1,274 @@
+//! Records the point-in-time history of a database on each node that has a replica, so that an
+//! operator can restore an earlier state. Changed pages are recorded every few seconds, outside the
+//! commit path.
+//!
+//! ```text
+//! DATA/apps/NAME/past/DB/           the history, in the format of backups
+//! DATA/apps/NAME/past/DB/timeline   the periods for which its states are valid
+//! ```
+
+use std::future::pending;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::apps::record::Synced;
+use quorate_core::apps::record::deployment::release_key;
+use quorate_core::apps::release::Releases;
+use quorate_core::apps::words::Id;
+use quorate_core::machine::Time;
+use quorate_core::replication::Position;
+use quorate_core::replication::local::ReplicaMachine;
+use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, Check, Recorder, Timeline};
+use quorate_database::{Folder, Gathered, Past, Retention};
+use quorate_platform::clock::boot_ns;
+use quorate_platform::fs;
+use quorate_runtime_tokio::host::wall;
+use quorate_runtime_tokio::node::cluster::{Cluster, Read};
+use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
+
+use super::background::BackgroundTasks;
+use super::damage::DamageReporter;
+use super::errors::{DatabaseError, Result};
+use super::host::ReplicaEdge;
+use super::job::Job;
+use super::pages::disk_space;
+use super::{Database, blocking, mark, run_job};
+
+/// Interval at which the history is compacted and expired states are removed.
+const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
+/// The history leaves 1/`RESERVE_DIVISOR` of the disk free for the database itself.
+const RESERVE_DIVISOR: u64 = 10;
+/// On a large disk, this much is enough, unless the database is larger.
+const AMPLE_RESERVE_BYTES: u64 = 2 << 30;
+
+/// Returns the space that the history leaves free.
+fn reserve(disk_bytes: u64, database_bytes: u64) -> u64 {
+    (disk_bytes / RESERVE_DIVISOR).min(database_bytes.max(AMPLE_RESERVE_BYTES))
+}
+
+/// Interval at which an out-of-sync replica checks whether it is back in sync.
+const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const TIMELINE: &str = "timeline";
+
+/// Reads the timeline in `folder`. If there is none, all states up to `legacy` are treated as
+/// recorded by an earlier version of Quorate.
+pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline> {
+    let timeline = mark::read_json(folder, TIMELINE)?;
+    // After damage, the periods of the earlier states are unknown.
+    let legacy = || if folder.join(TIMELINE).exists() { 0 } else { legacy };
+    Ok(timeline.unwrap_or_else(|| Timeline::new(legacy())))
+}
+
+/// Returns whether the timeline refers to later states than the folder has.
+pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool> {
+    let recorded = timeline(folder.path(), 0)?;
+    // The check of each file reports one that cannot be read.
+    let Ok(states) = folder.states() else { return Ok(false) };
+    let mut remaining = recorded.clone();
+    remaining.truncate(states.last().copied().unwrap_or_default());
+    Ok(remaining != recorded)
+}
+
+/// Removes the files that a scrub has found damaged, and the times that depend on them.
+fn repair(path: &Path, damage: &DamageReporter) -> Result<()> {
+    let last_id = damage.last_id();
+    let files: Vec<_> = damage.unrepaired().into_iter().map(|damage| damage.file).collect();
+    let folder = Folder::open(path)?;
+    folder.discard(&files)?;
+    let mut timeline = timeline(path, 0)?;
+    let newest = folder.states().ok().and_then(|states| states.last().copied());
+    timeline.truncate(newest.unwrap_or_default());
+    mark::write_json(path, TIMELINE, &timeline)?;
+    damage.repaired(last_id);
+    Ok(())
+}
+
+fn open(path: &Path) -> Result<Past> {
+    let past = Folder::open(path).and_then(Past::open)?;
+    mark::write_json(path, TIMELINE, &timeline(path, past.last())?)?;
+    Ok(past)
+}
+
+/// The callers that wait for a state to be recorded now, each with the history's directory.
+pub(crate) type Requests =
+    watch::Sender<Vec<(PathBuf, oneshot::Sender<Result<(), Arc<DatabaseError>>>)>>;
+
+impl Database {
+    /// Records the current state in the history, so that a restore to this moment is exact.
+    #[doc(hidden)]
+    pub async fn record_restore_point(&self) -> Result<()> {
+        if self.spec.retention.is_zero() {
+            return Ok(());
+        }
+        if self.is_volume() {
+            return Ok(self.volume()?.record_point_now().await?);
+        }
+        let (reply, recorded) = oneshot::channel();
+        self.node_context.restore_points.send_modify(|all| {
+            all.retain(|(_, reply)| !reply.is_closed());
+            all.push((self.spec.history_dir.clone(), reply));
+        });
+        Ok(recorded.await.map_err(|_| DatabaseError::Closed)??)
+    }
+}
+
+impl BackgroundTasks<'_> {
+    /// Records the database's history for as long as the replica is open.
+    pub(super) async fn record_history(&self, cluster: &Cluster) {
+        if self.spec.retention.is_zero() {
+            return pending().await;
+        }
+        let (mut past, mut recorder, mut last) = (None, Recorder::default(), String::new());
+        let mut tidied = Instant::now();
+        let damage = self.spec.history_damage(self.node_context);
+        let requests = &self.node_context.restore_points;
+        let is_ours = |(directory, _): &(PathBuf, _)| *directory == self.spec.history_dir;
+        let mut waiting = Vec::new();
+        loop {
+            requests.send_if_modified(|all| {
+                waiting.extend(all.extract_if(.., |request| is_ours(request)));
+                false
+            });
+            let Some(position) = self.position_if_in_sync(cluster).await else {
+                recorder.on_out_of_sync();
+                sleep(IN_SYNC_POLL_INTERVAL).await;
+                continue;
+            };
+            let done = async {
+                if !damage.unrepaired().is_empty() {
+                    (past, recorder) = (None, Recorder::default());
+                    let (path, damage) = (self.spec.history_dir.clone(), damage.clone());
+                    blocking(move || repair(&path, &damage)).await?;
+                }
+                if past.is_none() || recorder.needs_state(position) {
+                    self.record_state(&mut past).await?;
+                }
+                let (now, state) = (Time(boot_ns() / 1_000), past.as_ref().map_or(0, Past::last));
+                self.confirm(recorder.check(now, wall(), state, position)).await
+            };
+            let result = done.await.map_err(Arc::new);
+            // The caller may have been cancelled.
+            waiting.drain(..).for_each(|(_, reply)| drop(reply.send(result.clone())));
+            match result {
+                Ok(()) => last.clear(),
+                Err(error) => {
+                    let why = error.to_string();
+                    if why != last {
+                        let file = self.spec.path.display();
+                        warn!(%file, why, "cannot record the database's history");
+                    }
+                    (past, recorder, last) = (None, Recorder::default(), why);
+                }
+            }
+            if tidied.elapsed() >= COMPACT_INTERVAL {
+                tidied = Instant::now();
+                self.compact_history(cluster, &mut past).await;
+            }
+            let requested =
+                async { drop(requests.subscribe().wait_for(|all| all.iter().any(is_ours)).await) };
+            let _ = timeout(Duration::from_millis(CHECK_INTERVAL_MS), requested).await;
+        }
+    }
+
+    /// Returns the replica's position if it has every acknowledged commit. This needs a
+    /// linearizable read of the registry, because a partitioned node cannot know it.
+    async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
+        let (me, copies) = (self.node_context.node.id(), self.spec.copies);
+        let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
+            let entry = machine.replication().registered().in_sync.as_ref();
+            let counts = entry.is_some_and(|entry| entry.members.contains(&me));
+            // The disk is needed for the first replicas, which the program is waiting for.
+            let is_seeding = machine.replication().writes_under().is_some()
+                && !machine.is_attached()
+                && machine.replication().ready_copies() < copies;
+            (counts && !is_seeding && !machine.replication().is_lost())
+                .then(|| machine.replication().stand().position)
+        };
+        self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().status.exists)?;
+        let item = cluster.get(self.spec.key(), Read::Linearizable).await.ok()?.1?;
+        let synced: Synced = serde_json::from_slice(&item.value).ok()?;
+        self.handle.query(query).await.ok()?.filter(|_| synced.members.contains(&Id(me)))
+    }
+
+    /// Adds a check to the stored timeline.
+    async fn confirm(&self, check: Check) -> Result<()> {
+        let folder = self.spec.history_dir.clone();
+        blocking(move || {
+            let mut timeline = timeline(&folder, 0)?;
+            timeline.observe(check);
+            Ok(mark::write_json(&folder, TIMELINE, &timeline)?)
+        })
+        .await
+    }
+
+    /// Adds the changed pages to the history as a new state.
+    async fn record_state(&self, past: &mut Option<Past>) -> Result<()> {
+        let path = self.spec.history_dir.clone();
+        let (before, now) = (past.take(), run_job(self.jobs, Job::Sums).await?);
+        let (database, scratch_path) = (self.spec.path.clone(), self.spec.folder.join("past.tmp"));
+        let gather = move || {
+            let past = before.map_or_else(|| open(&path), Ok)?;
+            let theirs = past.pages();
+            // The pages are written twice: to a temporary file, and to the history.
+            let size = 2 * theirs.lacks(&now);
+            let (free, all) = disk_space(&database).unwrap_or((u64::MAX, 0));
+            let reserve = reserve(all, fs::metadata(&database)?.len());
+            if free < size + reserve {
+                return Err(DatabaseError::NoSpace { reserve_bytes: reserve });
+            }
+            let gathered = fs::create(&scratch_path).and_then(|file| {
+                fs::remove_file(&scratch_path)?;
+                Gathered::among(&database, theirs, Some(&now), file)
+            });
+            Ok((past, gathered?))
+        };
+        let (mut found, gathered) = blocking(gather).await?;
+        let gathered =
+            run_job(self.jobs, |reply| Job::Snapshot { gathered, alone: false, reply }).await?;
+        let add = move || Ok(found.add(gathered).map(|()| found)?);
+        *past = Some(blocking(add).await?);
+        Ok(())
+    }
+
+    async fn compact_history(&self, cluster: &Cluster, past: &mut Option<Past>) {
+        let Ok((_, releases)) = cluster.get(release_key(&self.spec.app), Read::Local).await else {
+            return;
+        };
+        let releases =
+            releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
+        let release_ms = releases.and_then(|all| all.latest_ms()).unwrap_or(0);
+        let Some(now) = past.take() else { return };
+        let keep = self.spec.retention;
+        let day = Duration::from_secs(24 * 3_600);
+        let retention = Retention { keep, snapshots: keep.min(day), ..Retention::default() };
+        let tidied = spawn_blocking(move || {
+            (now.folder().tidy_around(&retention, wall().0, release_ms), now)
+        })
+        .await;
+        if let Ok((done, now)) = tidied {
+            *past = Some(now);
+            if let Err(quorate_database::Error::BadChange { path, what }) = &done {
+                self.spec.history_damage(self.node_context).found(path, what);
+            } else if let Err(error) = done {
+                warn!(%error, "cannot compact the database's history");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reserve;
+
+    #[test]
+    fn a_large_disk_that_is_nearly_full_still_has_room_for_a_history() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(reserve(10 * GIB, 0), GIB);
+        assert_eq!(reserve(1_000 * GIB, GIB), 2 * GIB);
+        assert_eq!(reserve(1_000 * GIB, 30 * GIB), 30 * GIB);
+    }
+}

@@ -1,0 +1,531 @@
+//! Replicated application databases, with a replica on each node that may run the program.
+//!
+//! [`quorate_core::replication`] decides which replica may become the primary, when a commit is
+//! durable, and whether a file can be trusted. The in-sync set is stored in the cluster's registry.
+//! These modules execute the decisions:
+//!
+//! - `all`: the set of replicas that are open on this node; `serve`: the task that keeps one open.
+//! - `host`: the machine's records and events. Each replica has its own host, record log, and
+//!   endpoint behind the node's listener.
+//! - `file`: the database file, accessed only by a dedicated thread; `disk`, `record`, `mark`: the
+//!   primitive operations on it and on its replica's directory.
+//! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
+//!   the node publishes for its replica.
+//! - `errors`: why an operation fails.
+//! - `create`: a new, empty database.
+//! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
+//! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
+//! - `opening`: what is found out about a replica before it is opened.
+//! - `quarantine`: quarantined databases, which diverged from the other replicas.
+//! - `ownership`: the owner and mode of the files.
+//! - `history`: point-in-time history; `restore` restores one of its states.
+//! - `migration`: a declared change to a stopped application's databases.
+//! - `snapshot`: a consistent copy for backups.
+//! - `volume`: the replica of an application's volumes, which has the same handle.
+//!
+//! ```text
+//! DATA/apps/NAME/database/DB/      the replica's log and related files
+//! DATA/apps/NAME/past/DB/          point-in-time history
+//! DATA/apps/NAME/files/            base directory for relative database paths
+//! ```
+
+mod all;
+mod background;
+mod create;
+pub mod damage;
+pub(crate) mod disk;
+pub mod errors;
+mod file;
+pub(crate) mod history;
+mod host;
+mod job;
+pub(crate) mod log_check;
+mod mark;
+pub mod migration;
+mod opening;
+pub mod ownership;
+pub(crate) mod pages;
+pub mod pending_restore;
+mod probe;
+mod quarantine;
+mod record;
+mod report;
+pub mod restore;
+pub mod scrub;
+mod serve;
+pub mod snapshot;
+mod staged;
+pub mod volume;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_core::apps::definition::{self, Definition};
+use quorate_core::apps::record::Key;
+use quorate_core::apps::volumes;
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::proof::Positions;
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::replication::Registered;
+use quorate_core::replication::local::{
+    Lag, Operation, ReplicaMachine, ReplicaProgress, Status, Step, Wait,
+};
+use quorate_platform::clock::boot_ns;
+use quorate_platform::sys::Sender;
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::disk::storage::Probe;
+use quorate_runtime_tokio::host::handle::{Handle, Stopped};
+use quorate_runtime_tokio::net::rooms::Rooms;
+use quorate_runtime_tokio::net::streams::Stream;
+use quorate_runtime_tokio::net::tls::Identity;
+use quorate_runtime_tokio::node::presence::EphemeralKeys;
+use quorate_runtime_tokio::task;
+use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use all::Context;
+pub use all::Databases;
+use damage::{DamageLog, DamageReporter};
+use disk::DatabaseDisk;
+use errors::{DatabaseError, Result};
+use host::ReplicaEdge;
+use job::{Job, Reply};
+use pending_restore::PendingRestore;
+use serve::ReplicaTask;
+pub(crate) use serve::until_closed;
+
+/// Delay before a failed operation is retried.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// The node's resources that databases use.
+#[derive(Clone, Debug)]
+pub struct NodeContext {
+    pub node: Node,
+    pub identity: Identity,
+    pub rooms: Rooms<TcpStream>,
+    /// The directory that contains all applications' directories.
+    pub folder: PathBuf,
+    /// The binary of the node's helper processes.
+    pub binary: PathBuf,
+    /// The directories of the replicas that must stay closed, whichever handle has opened them.
+    pub paused: watch::Sender<Vec<PathBuf>>,
+    pub images: quorate_programs::images::Images,
+    pub damage: DamageLog,
+    pub restore_points: history::Requests,
+    /// The scrubber's progress in the database of a stopped application.
+    pub closed_pass: Arc<std::sync::Mutex<scrub::ClosedPass>>,
+    pub closed_history_pass: scrub::HistoryPass,
+    pub extracted_pass: scrub::ExtractedPass,
+}
+
+/// Identifies a database, with its settings and its paths on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct DatabaseSpec {
+    app: Name,
+    name: Name,
+    is_volume: bool,
+    /// The database file. For volumes, it is where the restore of a backup leaves their archive.
+    path: PathBuf,
+    copies: usize,
+    /// Retention period of the point-in-time history.
+    retention: Duration,
+    /// Directory of the replica's log and related files.
+    folder: PathBuf,
+    /// Directory of the point-in-time history.
+    history_dir: PathBuf,
+}
+
+impl DatabaseSpec {
+    /// Returns `None` if the application has no database called `name`.
+    fn of(
+        node_context: &NodeContext,
+        definition: &Definition,
+        name: &Name,
+    ) -> Option<DatabaseSpec> {
+        let (app, database) = (&definition.name, definition.database.get(name)?);
+        let below = |what| node_context.folder.join(app.as_str()).join(what).join(name.as_str());
+        Some(DatabaseSpec {
+            app: app.clone(),
+            name: name.clone(),
+            is_volume: definition.is_image(name),
+            path: match definition.is_image(name) {
+                true => below("database").join(volume::BACKUP),
+                false => path_of(&node_context.folder, app, &database.path),
+            },
+            copies: database.copies as usize,
+            retention: Duration::from_millis(database.keep.0),
+            folder: below("database"),
+            history_dir: below("past"),
+        })
+    }
+
+    fn disk(&self) -> DatabaseDisk {
+        DatabaseDisk::new(&self.folder, &self.path)
+    }
+
+    fn damage(&self, node_context: &NodeContext) -> DamageReporter {
+        node_context.damage.reporter(&self.app, &self.folder)
+    }
+
+    fn history_damage(&self, node_context: &NodeContext) -> DamageReporter {
+        node_context.damage.reporter(&self.app, &self.history_dir)
+    }
+
+    /// Returns the registry key of the in-sync set.
+    fn key(&self) -> String {
+        Key::Database(self.app.clone(), self.name.clone()).text()
+    }
+
+    /// Returns the registry key under which `node` reports the status of its replica.
+    fn report_key(&self, node: NodeId) -> String {
+        Key::Copy(self.app.clone(), self.name.clone(), node).text()
+    }
+}
+
+/// The handles of an open replica.
+#[derive(Clone, Debug)]
+struct OpenReplica {
+    handle: Handle<ReplicaEdge>,
+    jobs: Sender<Job>,
+    progress: watch::Receiver<ReplicaProgress>,
+    log: Option<Probe>,
+}
+
+/// An open replica of either kind.
+#[derive(Clone, Debug)]
+enum Open {
+    Database(OpenReplica),
+    Volume(volume::OpenVolume),
+}
+
+/// Handle to this node's replica of one database. Clones share the replica, which is closed when
+/// the last one is dropped.
+#[derive(Clone, Debug)]
+pub struct Database {
+    node_context: NodeContext,
+    spec: Arc<DatabaseSpec>,
+    /// `None` while the replica is closed or being opened; an error after it has failed.
+    open: watch::Receiver<Option<Result<Open, Arc<DatabaseError>>>>,
+    status: watch::Receiver<Option<Status>>,
+    /// The registry's in-sync set, once it is known.
+    registered: watch::Sender<Option<Registered>>,
+    context: watch::Sender<Context>,
+    /// Tells the replica's task when the last handle is dropped.
+    handles: watch::Sender<()>,
+    /// A pending restore, applied before the database is next given to a program.
+    pending_restore: PendingRestore,
+    history_pass: scrub::HistoryPass,
+    /// For a file archive, the way to the watchdog that replicates its directories.
+    watchdog: watch::Sender<Option<tokio::sync::mpsc::Sender<scrub::DirectoryCheck>>>,
+}
+
+impl PartialEq for Database {
+    /// Returns whether both are clones of the same handle.
+    fn eq(&self, other: &Database) -> bool {
+        Arc::ptr_eq(&self.spec, &other.spec)
+    }
+}
+
+/// Sends a job to the thread that owns the database file, and waits for the reply.
+async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    jobs.send(job(sender)).map_err(|_| DatabaseError::ThreadFailed)?;
+    receiver.await.map_err(|_| DatabaseError::ThreadFailed)?
+}
+
+/// Returns the path of a database file on this node.
+pub fn path_of(folder: &Path, app: &Name, path: &str) -> PathBuf {
+    // An absolute `path` replaces the prefix.
+    folder.join(app.as_str()).join("files").join(path)
+}
+
+/// Refuses a database's `path` if it names one of the node's own files, which a replica would replace.
+pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<()> {
+    let leaves_its_start = path.components().any(|part| part == std::path::Component::ParentDir);
+    if path.starts_with(folder) && !leaves_its_start {
+        return Ok(());
+    }
+    // The data directory may be named in another way.
+    let real = |path: &Path| path.ancestors().find_map(|it| it.canonicalize().ok());
+    if real(path).zip(real(folder)).is_some_and(|(path, folder)| path.starts_with(folder)) {
+        return Ok(());
+    }
+    quorate_platform::own_files::check(path)
+        .map_err(|error| DatabaseError::OwnFile(path.to_owned(), error))
+}
+
+/// Returns the environment variables that give a program the paths of its data.
+pub fn variables(folder: &Path, definition: &Definition) -> Vec<(String, String)> {
+    let variable = |(name, database): (&Name, &definition::Database)| {
+        let name = name.as_str().to_uppercase().replace('-', "_");
+        let path = path_of(folder, &definition.name, &database.path);
+        (format!("QUORATE_DATABASE_{name}"), path.to_string_lossy().into_owned())
+    };
+    let directory = |(number, path): (usize, &String)| {
+        let path = path_of(folder, &definition.name, path);
+        (format!("QUORATE_FILES_{number}"), path.to_string_lossy().into_owned())
+    };
+    let volume = |(name, settings)| {
+        let host = || volume::host_path(folder, definition, name).to_string_lossy().into_owned();
+        (
+            volumes::variable(name),
+            definition.container_path(settings).map_or_else(host, str::to_owned),
+        )
+    };
+    let directories = (1..).zip(&definition.files).map(directory);
+    let databases = definition.own_databases().map(variable);
+    databases.chain(directories).chain(definition.volume.iter().map(volume)).collect()
+}
+
+/// Returns an application's replicated directories on node `me`, if it has any.
+pub fn directories(
+    folder: &Path,
+    me: NodeId,
+    definition: &Definition,
+) -> Option<quorate_files::Config> {
+    let resolve = |path: &String| path_of(folder, &definition.name, path);
+    let databases = definition.database.values().map(|it| resolve(&it.path));
+    let patterns = definition.exclude.iter().map(|it| it.trim_start_matches('/').into());
+    Some(quorate_files::Config {
+        archive: resolve(&definition.database[definition.archive()?].path),
+        directories: definition.files.iter().map(|it| (it.clone(), resolve(it))).collect(),
+        // The node's data directory may be inside a replicated one.
+        excluded: databases.chain(folder.parent().map(Path::to_owned)).chain(patterns).collect(),
+        state: folder.join(definition.name.as_str()),
+        node: me.to_string(),
+        numeric_owners: definition.image.is_some(),
+    })
+}
+
+impl Database {
+    /// Creates a handle and the task that serves it, without starting the task.
+    fn new(
+        node_context: NodeContext,
+        spec: DatabaseSpec,
+        context: Context,
+    ) -> (Database, ReplicaTask) {
+        let (open, status) = (watch::Sender::new(None), watch::Sender::new(None));
+        let database = Database {
+            node_context: node_context.clone(),
+            spec: Arc::new(spec),
+            open: open.subscribe(),
+            status: status.subscribe(),
+            registered: watch::Sender::new(None),
+            context: watch::Sender::new(context),
+            handles: watch::Sender::new(()),
+            pending_restore: PendingRestore::default(),
+            history_pass: Arc::default(),
+            watchdog: watch::Sender::new(None),
+        };
+        let (context, handles) = (database.context.subscribe(), database.handles.subscribe());
+        let (spec, registered) = (Arc::clone(&database.spec), database.registered.subscribe());
+        (
+            database,
+            ReplicaTask {
+                node_context,
+                spec,
+                open,
+                status,
+                registered,
+                context,
+                handles,
+                notes: None,
+            },
+        )
+    }
+
+    fn open(
+        node_context: NodeContext,
+        spec: DatabaseSpec,
+        context: Context,
+        notes: Option<EphemeralKeys>,
+    ) -> Database {
+        let (database, server) = Database::new(node_context, spec, context);
+        task::spawn(ReplicaTask { notes, ..server }.run());
+        database
+    }
+
+    /// Returns the replica in `open` that matches the definition, or else a handle to the closed
+    /// replica.
+    #[doc(hidden)]
+    pub fn find(
+        node_context: &NodeContext,
+        open: Vec<Database>,
+        definition: &Definition,
+        name: &Name,
+    ) -> Option<Database> {
+        let spec = DatabaseSpec::of(node_context, definition, name)?;
+        let open = open.into_iter().find(|database| *database.spec == spec);
+        Some(
+            open.unwrap_or_else(|| Database::new(node_context.clone(), spec, Context::default()).0),
+        )
+    }
+
+    /// Returns whether no task serves this handle.
+    fn is_closed(&self) -> bool {
+        self.handles.is_closed()
+    }
+
+    /// Returns the path of the database file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.spec.path
+    }
+
+    /// Returns the paths that belong to the program's user: the database's files, and the
+    /// directories that this node created for them.
+    #[doc(hidden)]
+    pub fn owned_paths(&self) -> Vec<PathBuf> {
+        let DatabaseSpec { path, folder, .. } = &*self.spec;
+        let files = ["", "-wal", "-shm"].map(|suffix| quarantine::with_suffix(path, suffix));
+        let created = ownership::created(folder);
+        // A restore creates these without a record.
+        let own = path_of(&self.node_context.folder, &self.spec.app, "");
+        let is_plain = !path.components().any(|part| part == std::path::Component::ParentDir);
+        let is_ours = |it: &PathBuf| created.contains(it) || is_plain && it.starts_with(&own);
+        let directories = path.ancestors().skip(1).map(Path::to_owned).filter(is_ours);
+        directories.chain(files).collect()
+    }
+
+    /// Waits until the replica has been opened. It is reopened after a change of the definition,
+    /// for example.
+    async fn opened(&self) -> Result<OpenReplica> {
+        let _ = self.open.clone().wait_for(Option::is_some).await;
+        self.now()
+    }
+
+    fn now(&self) -> Result<OpenReplica> {
+        match self.open.borrow().clone().transpose()? {
+            Some(Open::Database(open)) => Ok(open),
+            _ => Err(DatabaseError::NotOpen(self.path().to_owned())),
+        }
+    }
+
+    /// Returns the last transaction ID and page checksum of each replica, if all are trusted.
+    pub async fn positions(databases: &[Database]) -> Option<Positions> {
+        let mut positions = Positions::new();
+        for database in databases {
+            let me = database.node_context.node.id();
+            let query =
+                move |machine: &ReplicaMachine, _: &mut ReplicaEdge| machine.in_sync_position(me);
+            let position = match database.is_volume() {
+                true => database.volume().ok()?.in_sync_position().await?,
+                false => database.now().ok()?.handle.query(query).await.ok()??,
+            };
+            positions.insert(database.name().clone(), (position.txid, position.checksum));
+        }
+        Some(positions).filter(|positions| !positions.is_empty())
+    }
+
+    /// Sends another zone the pages that differ from its own.
+    pub(crate) async fn send_pages(&self, stream: Stream) -> io::Result<()> {
+        if self.is_volume() {
+            self.volume().map_err(io::Error::other)?.serve_zone(stream).await;
+            return Ok(());
+        }
+        let OpenReplica { jobs, .. } = self.now().map_err(io::Error::other)?;
+        pages::serve(stream, &jobs, &self.spec.folder, self.path()).await
+    }
+
+    /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
+    #[doc(hidden)]
+    pub async fn perform(&self, operation: Operation) -> Result<()> {
+        if !self.is_volume() {
+            return self.perform_with(operation, |wait| wait).await;
+        }
+        if operation.waits_until_open() {
+            let _ = self.open.clone().wait_for(Option::is_some).await;
+        }
+        Ok(self.volume()?.perform(operation, &self.pending_restore).await?)
+    }
+
+    /// Waits until the in-sync replicas have every change that this primary has now.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica is not the primary, or stops being it.
+    pub async fn replicated(&self) -> Result<(), String> {
+        Ok(self.until_replicated().await?)
+    }
+
+    async fn until_replicated(&self) -> Result<()> {
+        if self.is_volume() {
+            return Ok(self.volume()?.replicated().await?);
+        }
+        let OpenReplica { handle, mut progress, .. } = self.now()?;
+        let me = self.node_context.node.id();
+        let position = handle.query(move |machine, _| machine.in_sync_position(me)).await?;
+        let position = position.ok_or(DatabaseError::NoLongerInSync)?;
+        finish(Wait::Commit(position.txid), &mut progress).await
+    }
+
+    /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
+    #[doc(hidden)]
+    pub async fn commit(&self, lag: &Mutex<Lag>) -> Result<()> {
+        let relax = |wait| {
+            let Wait::Commit(txid) = wait else { return wait };
+            let mut lag = lag.lock().unwrap_or_else(PoisonError::into_inner);
+            Wait::Commit(lag.commit(txid, Time(boot_ns() / 1_000)))
+        };
+        self.perform_with(Operation::Commit, relax).await
+    }
+
+    async fn perform_with(
+        &self,
+        operation: Operation,
+        adjust: impl Fn(Wait) -> Wait,
+    ) -> Result<()> {
+        let open = if operation.waits_until_open() { self.opened().await } else { self.now() };
+        let OpenReplica { handle, jobs, mut progress, .. } = open?;
+        let stopped = |error: Stopped| match operation {
+            Operation::Lead(_) => DatabaseError::Failed,
+            _ => error.into(),
+        };
+        let mut step = operation.start();
+        loop {
+            step = match step {
+                Step::Query(query) => {
+                    handle.query(move |machine, _| query.answer(machine)).await.map_err(stopped)?
+                }
+                Step::File(job) => run_job(&jobs, |reply| Job::Step(job, reply)).await?,
+                Step::Command(command, next) => {
+                    handle.command(command).await.map_err(stopped)?;
+                    *next
+                }
+                Step::Sleep(next) => {
+                    sleep(RETRY).await;
+                    *next
+                }
+                Step::Wait(wait) => return finish(adjust(wait), &mut progress).await,
+                Step::Restore => {
+                    let token = handle.query(|machine, _| machine.replication().writes_under());
+                    self.apply_pending_restore(&jobs, token.await.map_err(stopped)?).await;
+                    return Ok(());
+                }
+                Step::Done(result) => return result.map_err(DatabaseError::Operation),
+            };
+        }
+    }
+}
+
+/// Executes the step that ends an operation.
+async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> Result<()> {
+    let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
+    let result = ended.ok().and_then(|progress| wait.poll(&progress));
+    result.unwrap_or_else(|| Err(wait.interrupted())).map_err(DatabaseError::Operation)
+}
+
+/// For released signatures.
+pub(crate) fn error_text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    spawn_blocking(work).await?
+}

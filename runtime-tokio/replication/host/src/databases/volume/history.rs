@@ -1,0 +1,177 @@
+//! Records a volume's restore points with the times for which they are valid, and removes old ones.
+
+use std::time::Duration;
+
+use quorate_core::apps::record::Synced;
+use quorate_core::apps::record::deployment::release_key;
+use quorate_core::apps::release::Releases;
+use quorate_core::apps::words::Id;
+use quorate_core::machine::Time;
+use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, State};
+use quorate_platform::clock::boot_ns;
+use quorate_platform::fs;
+use quorate_runtime_tokio::host::wall;
+use quorate_runtime_tokio::node::cluster::Read;
+use quorate_volume::retention::Retention;
+use quorate_volume_host::{Failure, View};
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::{OpenVolume, Result, VolumeError, blocking, failed};
+use crate::databases::{history, mark};
+
+/// Interval at which the disk's space is measured and the history is trimmed.
+const MAINTAIN_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a replica that is out of sync checks whether it is back.
+const IN_SYNC_POLL: Duration = Duration::from_millis(250);
+
+impl OpenVolume {
+    /// Measures this node's disk, and exchanges the result with the other replicas.
+    pub(super) async fn measure_space(&self) -> Result<()> {
+        let files = self.volume.files().clone();
+        let mut space = blocking(move || Ok(files.space().map_err(Failure::from)?)).await?;
+        space.history = self.space.borrow().0.history;
+        let room = self.call(move |replica, io| Ok(replica.share_room(io, space.room()))).await?;
+        self.space.send_replace((space, room));
+        Ok(())
+    }
+
+    /// Runs until the replica fails.
+    pub(super) async fn maintain(&self) -> Result<()> {
+        // The store may be busy for minutes, and the space must be known meanwhile.
+        let measure = async {
+            loop {
+                sleep(MAINTAIN_INTERVAL).await;
+                self.measure_space().await?;
+            }
+        };
+        let trim = async {
+            loop {
+                if !self.trim_history().await? {
+                    sleep(MAINTAIN_INTERVAL).await;
+                }
+            }
+        };
+        tokio::select! {
+            ended = measure => ended,
+            ended = trim => ended,
+        }
+    }
+
+    /// Returns whether there is more to do.
+    async fn trim_history(&self) -> Result<bool> {
+        let cluster = self.node_context.node.cluster();
+        let releases =
+            cluster.get(release_key(&self.spec.app), Read::Local).await.ok().and_then(|it| it.1);
+        let releases =
+            releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
+        let mut retention = Retention::default();
+        retention.now_ms = wall().0;
+        retention.keep_ms = self.spec.retention.as_millis() as u64;
+        retention.exact_ms = releases.and_then(|all| all.latest_ms());
+        let (has_more, bytes) = self
+            .call_store(move |store, files| {
+                retention.spare_bytes = files.space()?.spare();
+                Ok((
+                    store.maintain(files, Time(boot_ns() / 1_000), &retention)?,
+                    store.history_bytes(),
+                ))
+            })
+            .await?;
+        self.space.send_modify(|(space, _)| space.history = bytes);
+        Ok(has_more)
+    }
+
+    /// Records restore points for as long as the replica is open.
+    pub(super) async fn record_history(&self) {
+        if self.spec.retention.is_zero() {
+            return std::future::pending().await;
+        }
+        let mut last = String::new();
+        loop {
+            let recorded = self.record_point().await;
+            let pause = match &recorded {
+                Err(VolumeError::NotInSync) => IN_SYNC_POLL,
+                _ => Duration::from_millis(CHECK_INTERVAL_MS),
+            };
+            let why = recorded.err().filter(|_| pause != IN_SYNC_POLL).map(|it| it.to_string());
+            if let Some(why) = why.as_ref().filter(|why| **why != last) {
+                warn!(app = %self.spec.app, why, "cannot record the volumes' history");
+            }
+            last = why.unwrap_or_default();
+            sleep(pause).await;
+        }
+    }
+
+    /// Checks that the replica has every acknowledged write. This needs a linearizable read of the
+    /// registry, because a partitioned node cannot know it.
+    pub(super) async fn check_in_sync(&self) -> Result<()> {
+        let node = &self.node_context.node;
+        let read = node.cluster().get(self.spec.key(), Read::Linearizable).await;
+        let (_, item) = read?;
+        let set = item.and_then(|item| serde_json::from_slice::<Synced>(&item.value).ok());
+        // Before the first start, nothing has been acknowledged.
+        let is_member = set.is_none_or(|set| set.members.contains(&Id(node.id())));
+        (is_member && self.position().await.is_some()).then_some(()).ok_or(VolumeError::NotInSync)
+    }
+
+    /// Records the current state in the history, with what a program on this node has written so far.
+    pub(in crate::databases) async fn record_point_now(&self) -> Result<()> {
+        self.sync_if_mounted().await?;
+        self.record_point().await
+    }
+
+    pub(super) async fn sync_if_mounted(&self) -> Result<()> {
+        let Some(barrier) = self.mounts.barrier() else { return Ok(()) };
+        barrier.pass().await
+    }
+
+    pub(super) async fn record_point(&self) -> Result<()> {
+        let mut recorder = self.recorder.lock().await;
+        let me = self.node_context.node.id();
+        let is_listed = move |replica: &quorate_volume::Replica| {
+            let set = replica.machine().replication().registered().in_sync.as_ref();
+            set.is_some_and(|set| set.members.contains(&me))
+        };
+        // The replica's own copy of the set spares the registry most reads of one that is out of sync.
+        if !self.query(is_listed).await? || self.check_in_sync().await.is_err() {
+            recorder.on_out_of_sync();
+            return Err(VolumeError::NotInSync);
+        }
+        let position = self.position().await.ok_or(VolumeError::NotInSync)?;
+        let (_, point) = self.snapshot().await?;
+        let check = recorder.check(Time(boot_ns() / 1_000), wall(), point.number, position);
+        let folder = self.spec.history_dir.clone();
+        blocking(move || {
+            fs::create_dir_all(&folder).map_err(failed("create", &folder))?;
+            let mut timeline = history::timeline(&folder, 0)?;
+            timeline.observe(check);
+            mark::write_json(&folder, history::TIMELINE, &timeline)
+                .map_err(failed("write to", &folder))
+        })
+        .await
+    }
+
+    /// Returns the restore point for a time, or else the time of the earliest one.
+    pub(in crate::databases) async fn point_at(
+        &self,
+        at_ms: u64,
+    ) -> Result<std::result::Result<State, Option<u64>>> {
+        let points = |store: &mut quorate_volume::Store| -> Vec<State> {
+            store.points().map(|point| (point.number, point.at_ms)).collect()
+        };
+        let states = self.call_store(move |store, _| Ok(points(store))).await?;
+        let folder = self.spec.history_dir.clone();
+        let timeline = blocking(move || Ok(history::timeline(&folder, 0)?)).await?;
+        // The interval's first point may be gone, and a later one must not stand for its time.
+        let found = timeline.state_at(&states, at_ms).filter(|(_, taken_ms)| *taken_ms <= at_ms);
+        Ok(found.ok_or(states.first().map(|(_, taken_ms)| *taken_ms)))
+    }
+
+    /// Returns a view of the state at a time, and when that was recorded.
+    pub(super) async fn view_at(&self, at_ms: u64) -> Result<(View, u64)> {
+        let (point, taken_ms) = self.point_at(at_ms).await?.map_err(|_| VolumeError::NoState)?;
+        let view = View::new(self.volume.clone());
+        blocking(move || Ok(view.open(point).map(|()| (view, taken_ms))?)).await
+    }
+}
