@@ -29,7 +29,7 @@ use quorate_machine::sorted::SortedMap;
 use quorate_replication::Registered;
 use quorate_replication::local::Operation;
 
-use crate::databases::{Databases, are_wanted};
+use crate::databases::{Databases, Detached, are_wanted};
 use crate::deploys::Deploys;
 use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
@@ -183,7 +183,7 @@ impl Application {
                 match self.begin_step(io, (run, step, token), definition) {
                     Ok(true) => {}
                     Ok(false) => io.events.push(Event::Agent(event)),
-                    Err(why) => shared.to_agent.push_back(ended(io, run, Err(why))),
+                    Err(why) => shared.to_agent.push_back(ended(io, run, Err(why.to_string()))),
                 }
             }
             agent::Event::Ring { order: Order::Ask { run, seat: token, write }, .. } => {
@@ -221,7 +221,7 @@ impl Application {
         io: &mut Io<'_>,
         (run, step, token): (u64, Step, u64),
         definition: &Arc<Definition>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Detached> {
         let operations = match step {
             Step::Seal => &[Operation::Lead(token)][..],
             Step::CatchUp => &[Operation::CatchUp],
@@ -239,9 +239,9 @@ impl Application {
         self.cancel_step(io);
         let databases = self.databases.as_ref();
         let databases = databases.filter(|open| open.definition.database == definition.database);
-        let databases = databases.ok_or("its databases are not open on this node yet")?;
+        let databases = databases.ok_or(Detached::NotOpen)?;
         if step == Step::Start {
-            databases.check_attached().map_err(|detached| detached.to_string())?;
+            databases.check_attached()?;
             self.program = Some(Program::Starting(run));
             self.may_lag = definition.max_lag.is_some() || !definition.volume.is_empty();
             return Ok(false);

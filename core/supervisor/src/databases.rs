@@ -44,9 +44,10 @@ pub(crate) fn are_wanted(view: &View, name: &Name, me: NodeId) -> bool {
             || databases.any(|of| Replicas::of(view, name, of).is_in_sync(me)))
 }
 
-/// Why a program's commits can no longer be acknowledged.
+/// Why a program's commits cannot be acknowledged.
 #[derive(Debug)]
 pub(crate) enum Detached {
+    NotOpen,
     Damaged,
     TakenOver,
     Failed,
@@ -55,6 +56,7 @@ pub(crate) enum Detached {
 impl core::fmt::Display for Detached {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
+            Detached::NotOpen => "its databases are not open on this node yet",
             Detached::Damaged => "its database is damaged on this node",
             Detached::TakenOver => "another node has taken over its database",
             Detached::Failed => "its database replica has failed",

@@ -1,7 +1,7 @@
 //! Finds out whether the dynamic loader would find a program's shared libraries.
 //!
 //! Every standby asks every few seconds, and starting the loader from a large node takes
-//! milliseconds. So a success stands until one of the files behind it changes.
+//! milliseconds. So a success is cached until one of the files behind it changes.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -53,7 +53,7 @@ pub enum ProbeError {
     IngressPortTimeout(u16),
 }
 
-/// What is wrong with a page. Each message follows its URL.
+/// Why a page fails its check. Each message follows its URL.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("cannot be reached: {0}")]
@@ -96,7 +96,7 @@ pub struct Probe {
     inside: Option<(String, Vec<IpAddr>)>,
 }
 
-/// What has arrived of an HTTP response.
+/// The received part of an HTTP response.
 #[derive(Default)]
 struct Response {
     status: Option<u16>,

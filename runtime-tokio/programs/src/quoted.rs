@@ -33,7 +33,7 @@ pub fn conceal(message: &str) -> String {
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         text.push_str(CONCEALED);
-        // A message that was shortened may lack the end.
+        // A message that was shortened may be missing its end.
         text.push_str(part.split_once(END).map_or("", |(_, rest)| rest));
     }
     text

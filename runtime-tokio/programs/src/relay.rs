@@ -1,4 +1,4 @@
-//! Connections that the node opens for somebody else: the clients of the ingress, calls, tunnels from other
+//! Connections that the node opens on behalf of others: the clients of the ingress, calls, tunnels from other
 //! zones, and health checks.
 //!
 //! Their target comes from a definition or a service's registration, and may be one of the listeners that

@@ -1,4 +1,4 @@
-//! Names the node's sandbox in a program's failure. A program inherits it, and cannot tell what has stopped
+//! Names the node's sandbox in a program's failure. A program inherits it, and cannot know what has blocked
 //! it: Node.js, for example, only dies with SIGTRAP.
 
 use std::fs;

@@ -1,6 +1,6 @@
 //! Runs a command on a pseudo-terminal, for `quorate app exec`.
 //!
-//! This process stands between the command and plain pipes, so nothing else on the way to the user needs to
+//! This process sits between the command and plain pipes, so nothing else on the way to the user needs to
 //! know about terminals. Its input therefore carries the window's size too: [`ESCAPE`] is followed either by
 //! itself, or by [`SIZE`], the rows and the columns. The input begins with a size.
 
@@ -54,7 +54,7 @@ pub fn encode_size(rows: u16, columns: u16) -> Vec<u8> {
 
 pub(crate) fn run(words: impl Iterator<Item = OsString>) -> ExitCode {
     serve(words).unwrap_or_else(|error| {
-        // The exit code tells the caller too.
+        // The exit code also reports this to the caller.
         let _ = writeln!(io::stderr(), "quorate: the command cannot get a terminal: {error}\r");
         ExitCode::from(NOT_EXECUTED)
     })

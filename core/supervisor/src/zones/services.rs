@@ -43,15 +43,39 @@ pub(super) struct Export {
     target: Option<String>,
 }
 
+/// Why another zone's request for services is refused.
+#[derive(Debug)]
+pub(super) enum ExportError {
+    NotShared,
+    NoQuorum,
+    Stopped,
+    TooLarge,
+}
+
+impl From<ExportError> for String {
+    fn from(error: ExportError) -> String {
+        match error {
+            ExportError::NotShared => "the service is not in that zone's `zones.services`".into(),
+            ExportError::NoQuorum => "this node of the zone has no quorum".into(),
+            ExportError::Stopped => "the instance has stopped".into(),
+            ExportError::TooLarge => {
+                format!(
+                    "its shared instances exceed {MAX_EXPORT_BYTES} bytes: share fewer services"
+                )
+            }
+        }
+    }
+}
+
 impl Export {
     pub(super) fn start(
         io: &mut Io<'_>,
         app: &App,
         target: Option<(Name, String)>,
-    ) -> Result<Export, String> {
+    ) -> Result<Export, ExportError> {
         let services = shared_services(app);
         if !services.iter().any(|it| target.as_ref().is_none_or(|(service, _)| service == it)) {
-            return Err("the service is not in that zone's `zones.services`".into());
+            return Err(ExportError::NotShared);
         }
         let target = target.map(|(service, id)| key(&service, &id));
         let (prefixes, read) = match &target {
@@ -62,9 +86,9 @@ impl Export {
         Ok(Export { list: List::start(io.port, prefixes, read, REQUEST_TIMEOUT_MS / 2), target })
     }
 
-    pub(super) fn poll(&mut self, io: &mut Io<'_>) -> Option<Result<ZoneReply, String>> {
+    pub(super) fn poll(&mut self, io: &mut Io<'_>) -> Option<Result<ZoneReply, ExportError>> {
         let Ok((_, mut items)) = self.list.poll(io.port)? else {
-            return Some(Err("this node of the zone has no quorum".into()));
+            return Some(Err(ExportError::NoQuorum));
         };
         if let Some(key) = &self.target {
             // As for local calls, registering an address must not make nodes connect to it.
@@ -72,13 +96,11 @@ impl Export {
             let tunnel = instance
                 .filter(|it| it.app.is_some())
                 .map(|it| ZoneReply::Tunnel(it.address, it.service.port));
-            return Some(tunnel.ok_or_else(|| "the instance has stopped".into()));
+            return Some(tunnel.ok_or(ExportError::Stopped));
         }
         items.retain(|it| local(&it.value).is_some());
         if items.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>() > MAX_EXPORT_BYTES {
-            return Some(Err(format!(
-                "its shared instances exceed {MAX_EXPORT_BYTES} bytes: share fewer services"
-            )));
+            return Some(Err(ExportError::TooLarge));
         }
         let records = items.iter().map(|it| (it.key.to_vec(), it.value.to_vec())).collect();
         Some(Ok(ZoneReply::Send(ZoneResponse::Services(records).into(), None)))

@@ -43,7 +43,7 @@ fn controllers(limits: Limits) -> impl Iterator<Item = &'static str> {
     [limits.memory.map(|_| "memory"), limits.cpu.map(|_| "cpu")].into_iter().flatten()
 }
 
-/// Returns a controller that `limits` needs and `group` lacks.
+/// Returns a controller that `limits` needs and `group` does not have.
 fn missing(group: &Path, limits: Limits) -> Option<&'static str> {
     let available = fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
     controllers(limits).find(|name| !available.split_whitespace().any(|it| it == *name))

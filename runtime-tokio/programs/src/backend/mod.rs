@@ -147,7 +147,7 @@ trait ExternalWorkload {
     async fn ended(&mut self) -> u8;
     /// Stops the workload gracefully and waits until it has stopped.
     async fn stop(&mut self) -> Result<(), BackendError>;
-    /// Removes what is left of a workload that has exited or was stopped.
+    /// Removes the remains of a workload that has exited or was stopped.
     async fn discard(&mut self) {}
     /// Kills the workload and waits until it is completely gone.
     async fn kill(&mut self);
@@ -178,7 +178,7 @@ pub fn kill_margin_ns(env: &Variables) -> u64 {
 }
 
 /// Returns the time after which an engine or a command may give up a graceful stop. With replicated
-/// data only the watchdog can tell, because waiting for the replicas does not count.
+/// data only the watchdog can decide, because waiting for the replicas does not count.
 fn stop_limit(definition: &Definition) -> Span {
     const TWENTY_DAYS_MS: u64 = 20 * 24 * 3_600_000;
     match definition.database.is_empty() {

@@ -107,7 +107,7 @@ impl Ends {
     /// Begins to remove the container or unit of a proxy that was killed.
     pub(super) fn clean_up(&mut self) {
         if let Some(Proxy { cleanup, .. }) = &mut self.proxy {
-            // It is reaped like any child. After a failure, the program's end removes what is left.
+            // It is reaped like any child. After a failure, the program's end removes the remains.
             drop(cleanup.stdin(Stdio::null()).stdout(Stdio::null()).spawn());
         }
     }

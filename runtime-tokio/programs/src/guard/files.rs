@@ -157,7 +157,7 @@ impl FileThread {
     }
 
     /// Has the thread report the end of a command, once the replicas have the files that it wrote.
-    /// A job or a release is recorded as done, so only another command may end without them, and says so.
+    /// A job or a release is recorded as done, so only another command may end without them, and reports that.
     pub(super) fn follow_command(&self, number: u64, exit: Exit, ends: Ends) {
         let (confirm, confirmed) = oneshot::channel();
         drop(self.requests.send(Request::Ran(number, exit, confirm)));

@@ -7,7 +7,7 @@ use super::link::{CommandLines, next, send, sleep_until_boot_time};
 use super::syncs::{SyncEvent, Syncs};
 use super::{WatchdogCommand, WatchdogEvent};
 
-/// Whether the last capture may go on.
+/// Whether the last capture may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Permit {
     /// Until the lease ends at this time, unless it is renewed.

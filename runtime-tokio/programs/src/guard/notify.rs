@@ -78,7 +78,7 @@ impl Notify {
     }
 }
 
-/// Receives the program's next notification, and returns what it tells the node.
+/// Receives the program's next notification, and returns the event for the node.
 pub(super) async fn receive(notify: Option<&Notify>) -> Option<WatchdogEvent> {
     let Some(notify) = notify else { return pending().await };
     let mut buffer = notify.buffer.lock().await;

@@ -363,7 +363,7 @@ impl Inspector {
         let config = directories(&self.folder, self.me, &self.definition);
         let Some(config) = config.filter(|it| !it.has_files()) else { return Ok(()) };
         let needed = quorate_files::used_bytes(&config.archive);
-        // The archive does not say cheaply which directory needs the space.
+        // The archive does not cheaply reveal which directory needs the space.
         match config.directories.iter().filter_map(|(_, path)| free_bytes(path)).max() {
             Some(free) if free < needed => Err(Obstacle::NoSpace(needed.next_multiple_of(1 << 20))),
             _ => Ok(()),

@@ -157,7 +157,7 @@ impl Instances {
     }
 
     /// Returns what `node` has under the name `image`. With `pulls` it first pulls a tag, or a digest
-    /// that it lacks.
+    /// that it is missing.
     pub async fn image(&self, node: NodeId, image: &str, pulls: bool) -> Result<Presence, Refusal> {
         Ok(self.find_image(node, image, pulls).await?.presence)
     }

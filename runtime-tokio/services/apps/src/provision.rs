@@ -1,6 +1,6 @@
 //! What a node provides before it starts a program: the artifact's files or the image, and the secrets.
 //!
-//! An artifact is extracted anew once in each run of the node, from the blob that the store verifies, and
+//! An artifact is extracted again once in each run of the node, from the blob that the store verifies, and
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
 
 pub(crate) mod scrub;

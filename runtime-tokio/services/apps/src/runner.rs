@@ -21,6 +21,7 @@ use quorate_core::supervisor::{
 use quorate_discovery::offers::Offers;
 use quorate_discovery::prometheus::host_and_port;
 use quorate_platform::clock::boot_ns;
+use quorate_programs::quoted;
 use quorate_programs::sandbox;
 use quorate_replica_host::databases::errors::DatabaseError;
 use quorate_replica_host::databases::{Database, Databases, NodeContext};
@@ -405,8 +406,7 @@ impl Runner {
         match event {
             agent::Event::Report { app, report } => {
                 if let Some(report) = &report {
-                    let why = (!report.why.is_empty())
-                        .then(|| quorate_programs::quoted::conceal(&report.why));
+                    let why = (!report.why.is_empty()).then(|| quoted::conceal(&report.why));
                     let stop = report.details.as_ref().map(|it| it.stop.as_str());
                     let stop = stop.filter(|it| !it.is_empty());
                     info!(%app, state = ?report.state, token = report.token, why, stop, "application");
@@ -492,7 +492,7 @@ async fn stage(
 }
 
 fn log_notice(app: &Name, notice: &Notice) {
-    let text = quorate_programs::quoted::conceal(&notice.to_string());
+    let text = quoted::conceal(&notice.to_string());
     if notice.is_warning() {
         warn!(%app, "{text}");
     } else {

@@ -32,7 +32,7 @@ pub struct Scrubbed {
     pub bytes: u64,
     /// The cursor for the next call, or `None` at the end of a pass.
     pub next: Option<(String, u64)>,
-    /// The damaged files, each with what is wrong. Their repair has begun.
+    /// The damaged files, each with its defect. Their repair has begun.
     pub damaged: Vec<(PathBuf, String)>,
     /// Whether the rest of a replica or directory could not be read.
     pub is_skipped: bool,
@@ -83,7 +83,7 @@ impl Part {
 
 impl Apps {
     /// Verifies about a megabyte of this node's replicas, histories and directories, and starts the
-    /// repair of what is damaged. A pass starts with the cursor `(String::new(), 0)`.
+    /// repair of any damage. A pass starts with the cursor `(String::new(), 0)`.
     pub async fn scrub(&self, (name, index): (String, u64)) -> Scrubbed {
         let mut parts = self.parts().await.into_iter().skip_while(|(it, _)| *it < name);
         let Some((current, part)) = parts.next() else { return Scrubbed::default() };

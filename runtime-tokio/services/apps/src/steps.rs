@@ -30,6 +30,7 @@ use quorate_programs::artifact::{placeholders, writes};
 use quorate_programs::checks::Checker;
 use quorate_programs::guard::{Spec, group};
 use quorate_programs::images::Images;
+use quorate_programs::private;
 use quorate_programs::probe::Probe;
 use quorate_programs::{backend, command, environment, host_name, quoted};
 use quorate_replica_host::databases::{Database, directories, path_of, variables, volume};
@@ -139,7 +140,7 @@ impl Steps {
     /// Kills the processes that a previous run of this node left without a watchdog, because they
     /// have no lease.
     pub(crate) async fn kill_leftovers(&self) {
-        quorate_programs::private::close_all(&self.folder);
+        private::close_all(&self.folder);
         if !cfg!(madsim) {
             volume::clean_up_all(&self.guard, &self.folder).await;
         }
@@ -291,7 +292,7 @@ impl Steps {
         databases.extend(archive);
         let folder = self.folder.join(app.as_str());
         if definition.user.is_some() {
-            quorate_programs::private::close_all(&self.folder);
+            private::close_all(&self.folder);
         }
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);

@@ -45,7 +45,7 @@ pub(crate) enum Subject {
     Container(String, i32),
 }
 
-/// Samples the current `subjects` until nobody reads the history.
+/// Samples the current `subjects` until the history has no reader.
 pub(crate) async fn record(subjects: impl Fn() -> Vec<Subject>, history: watch::Sender<History>) {
     let mut previous = None::<(Instant, BTreeMap<Subject, (u64, u64)>)>;
     while !history.is_closed() {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_app_host::{Import, Original};
+use quorate_app_host::{DatabaseError, Import, Original};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Kind;
 use quorate_core::apps::record::{App, View};
@@ -40,12 +40,12 @@ impl Drop for Interruption {
 /// may still restart.
 async fn while_stopped(
     original: Original,
-    copy: impl Future<Output = Result<(), String>>,
+    copy: impl Future<Output = Result<(), DatabaseError>>,
 ) -> Result<Vec<String>, Failure> {
     let original = Arc::new(original);
     let mut interruption = Interruption(Some(Arc::clone(&original)));
     let copied = match original.stop().await {
-        Ok(restarting) => copy.await.map(|()| restarting),
+        Ok(restarting) => copy.await.map(|()| restarting).map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     };
     interruption.0 = None;

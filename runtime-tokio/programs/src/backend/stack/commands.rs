@@ -136,7 +136,7 @@ impl Stack {
         format!("{}.{}", self.name, one_off.id)
     }
 
-    /// Kills what is left of a command.
+    /// Kills a command's remaining processes.
     pub(in crate::backend) async fn remove_command(&self, one_off: &OneOff) {
         signal(one_off, Signal::SIGKILL);
         // Otherwise it is removed with the stack's other containers.

@@ -77,7 +77,7 @@ pub(super) fn escape(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-/// Returns the query that selects what has a label.
+/// Returns the query that selects the objects with a label.
 pub(super) fn with_label(label: &str, value: &str) -> String {
     format!("filters={}", escape(&json!({ "label": [format!("{label}={value}")] }).to_string()))
 }

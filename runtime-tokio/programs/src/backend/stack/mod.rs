@@ -343,7 +343,7 @@ impl Stack {
         tokio::select! {
             biased;
             () = keep_killing => {}
-            // Nothing runs any more, whether or not the engine has answered.
+            // All processes have exited, whether or not the engine has answered.
             _ = timeout(REMOVAL_TIMEOUT, remove) => {}
         }
         while processes::kill(&self.name) {

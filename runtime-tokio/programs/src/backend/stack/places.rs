@@ -78,7 +78,7 @@ impl Places<'_> {
         Ok(())
     }
 
-    /// Fails a deploy whose files would not arrive. Any other start must go on without them.
+    /// Fails a deploy whose files would not arrive. Any other start must continue without them.
     fn check(&self, delivery: &Delivery) -> Result<()> {
         match delivery.outcome()? {
             Outcome::Conflict(file) if self.plan.is_on_trial => {

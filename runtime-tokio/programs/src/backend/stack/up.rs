@@ -154,7 +154,7 @@ impl Stack {
     }
 }
 
-/// Tells which services a deploy has left alone.
+/// Reports which services a deploy has left alone.
 fn report(earlier: &[Inspected], now: &[Inspected]) {
     let names = |is_kept: bool| {
         let chosen =

@@ -39,7 +39,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of digits by which a report names a container or an image.
 const ID_DIGITS: usize = 12;
 
-/// What is remembered of a container.
+/// The cached state of a container.
 #[derive(Default)]
 struct Known {
     service: String,
@@ -258,7 +258,7 @@ async fn check_early(stack: Stack, id: String, news: watch::Sender<()>) {
     news.send_replace(());
 }
 
-/// Sends news for each of the engine's events, and when it goes away.
+/// Sends a notification for each of the engine's events, and when it goes away.
 async fn follow_events(stack: Stack, news: watch::Sender<()>) {
     let path = format!("/events?{}", with_label(STACK_LABEL, &stack.name));
     loop {

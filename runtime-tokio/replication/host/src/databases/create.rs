@@ -1,4 +1,4 @@
-//! Creates the database of a program that has none yet, when [`first_start`] says so.
+//! Creates the database of a program that has none yet, when [`first_start`] allows it.
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ pub struct Damage {
     pub app: Name,
     /// The file.
     pub file: PathBuf,
-    /// What is wrong with it.
+    /// A description of the damage.
     pub what: String,
     /// Whether it has been repaired since.
     pub is_repaired: bool,

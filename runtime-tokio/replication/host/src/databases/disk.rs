@@ -251,7 +251,7 @@ impl Disk<DatabaseError> for DatabaseDisk {
     }
 
     fn write_record(&mut self, record: &ReplicaRecord) -> Result<()> {
-        // After a failure, only the file tells which record counts.
+        // After a failure, only the file shows which record is current.
         self.record = None;
         let contents = record::encode(record)?;
         mark::replace(&self.folder, record::FILE, &contents)?;

@@ -183,7 +183,7 @@ pub enum VolumeError {
     /// This node is not, or no longer, the primary.
     #[error("another node has taken over the volumes")]
     TakenOver,
-    /// This node's replica may lack acknowledged writes.
+    /// This node's replica may be missing acknowledged writes.
     #[error(
         "this node has no in-sync replica of the volumes: `quorate app status` names those that do"
     )]

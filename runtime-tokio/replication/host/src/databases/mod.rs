@@ -14,8 +14,8 @@
 //! - `errors`: why an operation fails.
 //! - `create`: a new, empty database.
 //! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
-//! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
-//! - `opening`: what is found out about a replica before it is opened.
+//! - `scrub`, `log_check`: finding damage; `damage`: its reports; `probe`: finding a hung disk.
+//! - `opening`: the checks of a replica before it is opened.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
 //! - `history`: point-in-time history; `restore` restores one of its states.
@@ -214,7 +214,7 @@ pub struct Database {
     /// The registry's in-sync set, once it is known.
     registered: watch::Sender<Option<Registered>>,
     context: watch::Sender<Context>,
-    /// Tells the replica's task when the last handle is dropped.
+    /// Notifies the replica's task when the last handle is dropped.
     handles: watch::Sender<()>,
     /// A pending restore, applied before the database is next given to a program.
     pending_restore: PendingRestore,
@@ -517,11 +517,6 @@ async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> 
     let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
     let result = ended.ok().and_then(|progress| wait.poll(&progress));
     result.unwrap_or_else(|| Err(wait.interrupted())).map_err(DatabaseError::Operation)
-}
-
-/// For released signatures.
-pub(crate) fn error_text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -65,7 +65,7 @@ impl ReplaceError {
     }
 }
 
-/// A new database that nobody has asked to apply yet. Dropping it deletes the file.
+/// A new database whose restore has not been requested yet. Dropping it deletes the file.
 #[derive(Debug)]
 pub(super) struct Staged {
     file: Option<PathBuf>,
@@ -125,7 +125,7 @@ impl PendingRestore {
         self.slot().take()
     }
 
-    /// Cancels the waiting restore, whoever has requested it.
+    /// Cancels the waiting restore, regardless of its requester.
     pub(super) fn cancel(&self) {
         discard(&mut self.slot());
     }
@@ -169,7 +169,7 @@ impl PreparedRestore {
     }
 
     /// Like [`wait`](Self::wait), but gives up at `deadline` if the swap has not begun. The result
-    /// therefore always says whether the database was replaced.
+    /// therefore always reports whether the database was replaced.
     ///
     /// # Errors
     ///

@@ -29,9 +29,7 @@ use super::pending_restore::{
     PreparedRestore, ReplaceError, Replacement, Source, Staged, StagedRestore, remove,
 };
 use super::volume::{Change, Import};
-use super::{
-    Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
-};
+use super::{Database, DatabaseSpec, blocking, history, ownership, quarantine, run_job, serve};
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -133,14 +131,15 @@ impl Database {
         &self,
         source: Source,
     ) -> Result<oneshot::Receiver<Result<(), String>>, String> {
-        let mut restore = self.restore_at_next_start(source, None).await.map_err(error_text)?;
+        let mut restore =
+            self.restore_at_next_start(source, None).await.map_err(|it| it.to_string())?;
         restore.detach();
         let (done, result) = oneshot::channel();
         task::spawn(async move {
             match restore.wait().await {
                 Err(ReplaceError::Cancelled) => drop(done),
                 // The requester may have disconnected.
-                ended => drop(done.send(ended.map_err(error_text))),
+                ended => drop(done.send(ended.map_err(|it| it.to_string()))),
             }
         });
         Ok(result)
@@ -162,8 +161,8 @@ impl Database {
     ///
     /// The message states what failed, and whether the volume was changed.
     #[doc(hidden)]
-    pub async fn import_volume(&self, import: Import, timeout: Duration) -> Result<(), String> {
-        Ok(self.change_offline(Change::Import(Box::new(import)), timeout).await?)
+    pub async fn import_volume(&self, import: Import, timeout: Duration) -> Result<()> {
+        self.change_offline(Change::Import(Box::new(import)), timeout).await
     }
 
     async fn change_offline(&self, change: Change, timeout: Duration) -> Result<()> {

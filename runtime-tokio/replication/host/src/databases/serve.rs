@@ -17,6 +17,7 @@ use quorate_core::replication::local::{
 };
 use quorate_platform::fs::{self, File, TryLockError};
 use quorate_platform::sys::{channel, spawn_thread};
+use quorate_programs::private;
 use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
@@ -99,9 +100,7 @@ impl ReplicaTask {
                 return;
             }
             let locking = async {
-                quorate_programs::private::create(
-                    &self.node_context.folder.join(self.spec.app.as_str()),
-                )?;
+                private::create(&self.node_context.folder.join(self.spec.app.as_str()))?;
                 lock(&self.spec.folder).await
             };
             let locked = tokio::select! {

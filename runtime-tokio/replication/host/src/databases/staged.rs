@@ -1,6 +1,6 @@
 //! The file that collects the segments of a [draft](quorate_database::Draft), each after its length.
 //!
-//! It outlives a transfer, and the next one requests only what the replica lacks once these segments
+//! It outlives a transfer, and the next one requests only the pages that are missing once these segments
 //! are applied. So they must be applied before any fetched change.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};

@@ -103,7 +103,7 @@ struct Forwarder(Arc<Outputs>);
 
 impl Listener for Forwarder {
     fn send(&self, to: NodeId, message: Message) {
-        // The protocols repeat what is lost.
+        // The protocols resend lost messages.
         lock(&self.0.links).get(&to).inspect(|link| drop(link.try_send(message)));
     }
 

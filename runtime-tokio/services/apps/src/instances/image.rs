@@ -22,7 +22,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Instances {
     /// Returns what `node` has under the name `image`. With `fetches` it first pulls a tag, or gets a
-    /// pinned image that it lacks.
+    /// pinned image that it is missing.
     #[doc(hidden)]
     pub async fn find_image(
         &self,

@@ -272,7 +272,7 @@ impl OpenVolume {
         helper::run(&self.node_context.binary, &task).await.map(|()| prepared)
     }
 
-    /// Never returns. It creates an empty image when [`first_start`] says so, or adopts that of a restored
+    /// Never returns. It creates an empty image when [`first_start`] allows it, or adopts that of a restored
     /// backup.
     pub(super) async fn create_if_new(
         &self,

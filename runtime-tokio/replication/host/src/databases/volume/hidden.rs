@@ -29,7 +29,7 @@ impl OpenVolume {
         Ok(app?.map(|app| app.definition))
     }
 
-    /// Returns whether this node has files at each volume's path, unless it cannot tell now.
+    /// Returns whether this node has files at each volume's path, unless that is unknown now.
     pub(super) async fn look_for_files(&self) -> Option<BTreeMap<String, bool>> {
         drop(self.mounts.while_unmounted()?);
         let definition = self.latest_definition().await.ok()??;

@@ -344,7 +344,7 @@ impl OpenVolume {
             // It would keep the mount busy. Usually it has long exited.
             let _ = child.kill().await;
         }
-        // The unmount syncs again, and reports what has failed here.
+        // The unmount syncs again, and reports any failure from here.
         let _ = syncer.stop().await;
         self.mounts.latest.send_replace(None);
     }
@@ -377,7 +377,7 @@ impl OpenVolume {
         self.release().await.and(saved)
     }
 
-    /// Fails all requests to the device, so that whatever waits for it goes on, and unmounts the volumes.
+    /// Fails all requests to the device, so that blocked processes continue, and unmounts the volumes.
     pub(super) async fn unmount_by_force(&self) -> Result<()> {
         self.fence();
         let mut mounted = self.mounts.mounted.lock().await;

@@ -20,7 +20,7 @@ const MAX_WAITING: usize = 16_384;
 /// Maximum number of helpers that may be killed in a row before the volumes count as failed.
 const MAX_RESTARTS: u32 = 3;
 
-/// Waits until what has been written to a mounted file system is durable on its replicas.
+/// Waits until the writes to a mounted file system are durable on its replicas.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     requests: mpsc::Sender<oneshot::Sender<()>>,
@@ -88,7 +88,7 @@ impl Syncer {
         let mut waiting = Vec::new();
         let mut due = Instant::now();
         loop {
-            // A timeout only means that nobody waits.
+            // A timeout only means that no caller is waiting.
             let _ = timeout_at(due, self.requests.recv_many(&mut waiting, MAX_WAITING)).await;
             due = Instant::now() + INTERVAL;
             match self.sync().await {

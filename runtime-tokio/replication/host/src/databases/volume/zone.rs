@@ -45,7 +45,7 @@ pub(crate) struct StandbyVolume {
 impl OpenVolume {
     /// Serves another zone's standby replica until it disconnects.
     pub(in crate::databases) async fn serve_zone(&self, stream: Stream) {
-        // The other zone reports what has failed.
+        // The other zone reports the failure.
         drop(self.link_zone(stream).1.await);
     }
 }
@@ -101,7 +101,7 @@ impl StandbyVolume {
         }
     }
 
-    /// Adopts what was fetched. If that undoes writes of this zone's own (`is_lost`), it first saves the
+    /// Adopts the fetched data. If that undoes writes of this zone's own (`is_lost`), it first saves the
     /// image, and returns the path.
     pub(crate) async fn apply(&mut self, to: Position, is_lost: bool) -> Result<Option<PathBuf>> {
         let volume = self.volume()?;
