@@ -1,8 +1,8 @@
 //! Runs a command on a pseudo-terminal, for `quorate app exec`.
 //!
 //! This process sits between the command and plain pipes, so nothing else on the way to the user needs to
-//! know about terminals. Its input therefore carries the window's size too: [`ESCAPE`] is followed either by
-//! itself, or by [`SIZE`], the rows and the columns. The input begins with a size.
+//! know about terminals. Its input therefore carries the window's size too: `ESCAPE` is followed either by
+//! itself, or by `SIZE`, the rows and the columns. The input begins with a size.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Read, Write};

@@ -20,7 +20,7 @@
 //! | all three at once | the node, at its next start |
 //!
 //! While the unit or container may exist, a file in the application's directory records it
-//! ([`Task`]). This ensures that Quorate never stops something that it did not start.
+//! (`Task`). This ensures that Quorate never stops something that it did not start.
 //!
 //! systemd's `WatchdogSec=` and `BindsTo=` would cover part of this for units, and none of it for
 //! containers. The first needs support in the program. The second gives the unit its full stop
