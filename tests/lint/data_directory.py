@@ -9,6 +9,7 @@ from quorate_harness.data_directory import DECLARATION, RESERVED, ROWS, TABLES, 
 
 PAGE = Path("docs/reference/data-directory.md")
 OWN_FILES = Path("runtime-tokio/platform/src/own_files.rs")
+FILE_ARCHIVE = Path("runtime-tokio/replication/files/src/config.rs")
 SCRUBBER = Path("runtime-tokio/src/scrub/state_files.rs")
 HEADER = ["file", "contents", "checksum", "other copies", "on damage", "in a backup"]
 # The page names these directories once, above their tables.
@@ -47,6 +48,13 @@ def own_files(text: str) -> str:
     return replace(text, "const PREFIXES: &[&str] = &[", "];", ", ".join(f'"{it}"' for it in sorted(prefixes)))
 
 
+def file_archive(text: str) -> str:
+    beside = "apps/NAME/files/DATABASE."
+    paths = {it for row in ROWS for pattern in row.paths for it in expand(pattern) if it.startswith(beside)}
+    suffixes = sorted(f'".{it.removeprefix(beside).rstrip("*")}"' for it in paths)
+    return replace(text, "const COPIES: &[&str] = &[", "];", ", ".join(suffixes))
+
+
 def replace(text: str, begin: str, end: str, contents: str) -> str:
     start = text.index(begin) + len(begin)
     return text[:start] + contents + text[text.index(end, start) :]
@@ -57,7 +65,7 @@ def main() -> int:
     parser.add_argument("--write", action="store_true")
     writes = parser.parse_args().write
     problems = []
-    for path, derive in ((PAGE, page), (OWN_FILES, own_files)):
+    for path, derive in ((PAGE, page), (OWN_FILES, own_files), (FILE_ARCHIVE, file_archive)):
         old = path.read_text()
         new = derive(old)
         if new != old and writes:

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The suffixes of the files that SQLite and the node keep next to a database.
 const SIDECARS: [&str; 4] = ["", "-wal", "-shm", "-journal"];
-/// The beginnings of the suffixes of the node's own copies of a database.
-const COPIES: [&str; 4] = [".aside-", ".restoring", ".log-of-before", ".before-migration"];
+/// The beginnings of the suffixes of the node's own copies of a database, from `data-directory.toml`.
+const COPIES: &[&str] = &[".aside-", ".before-migration", ".log-of-before", ".restoring"];
 
 /// Maximum number of entries among which a foreign directory is searched for.
 const MAX_EXAMINED: usize = 100_000;
