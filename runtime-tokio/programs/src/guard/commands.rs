@@ -42,7 +42,7 @@ pub enum Streams {
     Recorded(String),
     /// The named pipes for input, output and errors, whose other ends the node has opened.
     Pipes([PathBuf; 3]),
-    /// Such pipes, which lead to the command's [terminal](crate::terminal).
+    /// Such pipes, which lead to the command's [terminal].
     Terminal([PathBuf; 3]),
 }
 
