@@ -52,6 +52,7 @@
 //! - [`Replication`]: the state machine, one on each node that has a replica.
 //! - [`local`]: the database file of one node: who may write to it, and whether it can be trusted.
 //! - [`files`]: captures directories, so that they can be replicated in a database.
+//! - [`quarantine`]: which quarantined files are retained.
 //! - [`tail`]: tracks how far a WAL that restarts periodically has been read, and whether any
 //!   commit was missed.
 //! - [`timeline`]: which recorded state a restore to a point in time uses.
@@ -71,6 +72,7 @@ mod message;
 pub mod planted;
 mod position;
 mod primary;
+pub mod quarantine;
 mod quiescence;
 mod replica;
 mod role;

@@ -5,11 +5,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 
+use quorate_replication::quarantine::{Added, MAX_EXTRACTIONS, select_pruned};
+
 use crate::root::Location;
 
 const DIRECTORY: &str = "quarantine";
-/// Maximum number of extractions whose files are retained.
-const MAX_QUARANTINES: usize = 4;
 /// Marks files that a node had before their directory was replicated. They are never deleted.
 const ORIGINAL: &str = "original";
 
@@ -34,10 +34,13 @@ pub(crate) struct Quarantine(PathBuf);
 
 impl Quarantine {
     pub(crate) fn next(state: &Path) -> Quarantine {
-        let mut all = all(state);
+        let all = all(state);
         let number = all.last().map_or(1, |(number, _)| number + 1);
-        all.retain(|(_, path)| path.extension().is_none());
-        for (_, path) in all.iter().rev().skip(MAX_QUARANTINES) {
+        let all = all.into_iter().map(|(number, path)| match path.extension() {
+            Some(_) => (Added::Original, path),
+            None => (Added::At(number), path),
+        });
+        for path in select_pruned(all, MAX_EXTRACTIONS) {
             // The next start tries again.
             let _ = fs::remove_dir_all(path);
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::artifact::{is_disposable, is_placeholder};
 use quorate_core::apps::words::Name;
+use quorate_core::replication::quarantine::{Added, MAX_ARTIFACTS, select_pruned};
 use quorate_runtime_tokio::host::wall;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -24,8 +25,6 @@ use super::placeholders;
 const MARKER: &str = "extracted";
 /// Where the written files go, in an application's directory.
 const QUARANTINE: &str = "quarantine/artifacts";
-/// Number of deleted artifacts whose written files are retained.
-const MAX_QUARANTINES: usize = 32;
 /// Minimum interval between searches, which take at most one part in `DUTY_CYCLE` of the time.
 const INTERVAL: Duration = Duration::from_secs(2);
 const DUTY_CYCLE: u32 = 200;
@@ -183,11 +182,12 @@ pub(crate) fn quarantine(artifact: &Path, directory: &Path) -> io::Result<()> {
         fs::rename(artifact.join(path), to)?;
     }
     warn!(files = written.len(), into = %into.display(), "quarantined what a program wrote into its artifact");
-    let earlier = fs::read_dir(all)?.map(|entry| Ok(entry?.path()));
-    let mut earlier: Vec<PathBuf> = earlier.collect::<io::Result<_>>()?;
-    earlier.retain(|it| *it != into);
-    earlier.sort();
-    earlier.iter().rev().skip(MAX_QUARANTINES - 1).try_for_each(fs::remove_dir_all)
+    let mut dated = Vec::new();
+    for entry in fs::read_dir(all)? {
+        let path = entry?.path();
+        dated.push((if path == into { Added::JustNow } else { Added::At(path.clone()) }, path));
+    }
+    select_pruned(dated, MAX_ARTIFACTS).into_iter().try_for_each(fs::remove_dir_all)
 }
 
 /// Tells the agent of the first written file whenever that changes, until it is dropped. `links` has the

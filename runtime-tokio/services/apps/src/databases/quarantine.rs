@@ -5,10 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_core::replication::quarantine::{Added, MAX_DATABASES, select_pruned};
 use quorate_platform::fs::{self, DirEntry};
-
-/// Maximum number of quarantined files per database. The oldest are deleted.
-const MAX_QUARANTINED: usize = 4;
 
 /// Follows the database's name in a quarantined file's name, and precedes a distinguishing number.
 const ASIDE: &str = ".aside-";
@@ -95,12 +93,13 @@ pub(crate) fn all(path: &Path) -> Vec<PathBuf> {
     all.into_iter().map(|(_, path)| path).collect()
 }
 
-/// Deletes all but the newest `MAX_QUARANTINED` quarantined files.
+/// Deletes all but the newest `MAX_DATABASES` quarantined files.
 pub(crate) fn prune(path: &Path) {
-    for oldest in all(path).iter().rev().skip(MAX_QUARANTINED) {
+    let all = all(path).into_iter().enumerate().map(|(index, file)| (Added::At(index), file));
+    for oldest in select_pruned(all, MAX_DATABASES) {
         // A file that cannot be removed does no harm.
         for end in ["", "-wal", "-shm"] {
-            let _ = fs::remove_file(with_suffix(oldest, end));
+            let _ = fs::remove_file(with_suffix(&oldest, end));
         }
     }
 }
@@ -113,7 +112,7 @@ mod tests {
     fn the_file_that_was_quarantined_last_is_kept_however_old_it_is() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("main.db");
-        for number in 0..MAX_QUARANTINED as u64 {
+        for number in 0..MAX_DATABASES as u64 {
             std::fs::write(name(&path, number), "earlier").unwrap();
         }
         std::fs::write(&path, "copied with its times").unwrap();
