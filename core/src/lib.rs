@@ -5,6 +5,8 @@
 #![no_std]
 
 pub use quorate_apps as apps;
+#[doc(hidden)]
+pub use quorate_cluster::journal;
 pub use quorate_cluster::{client, cluster, hooks, log, registry};
 pub use quorate_content as content;
 pub use quorate_etcd_backend as etcd;
@@ -14,6 +16,8 @@ pub use quorate_mesh::{
     audit, bootstrap, contact, detector, gap, handshake, hunt, iblt, lan, mux, overlay, providers,
     spread, sync, ticket, transfer,
 };
+#[doc(hidden)]
+pub use quorate_mesh::{class, dial, queues};
 pub use quorate_mirror as mirror;
 pub use quorate_node as node;
 pub use quorate_quorum as quorum;

@@ -75,6 +75,26 @@ impl<'a> Replicas<'a> {
         self.in_sync().find(is_edited).or(self.primary().filter(|_| is_stopped))
     }
 
+    /// Returns the nodes from which a backup on `me` may read the database, the best one first. Before
+    /// the first start, any node on which the application is placed may have it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backup_sources(&self, me: NodeId) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = match self.synced {
+            Some(_) => self.in_sync().collect(),
+            None => self.view.table(self.app).iter().map(|id| id.0).collect(),
+        };
+        let migrated = self.may_be_migrated_on().filter(|it| self.view.is_up(*it));
+        // Only the primary of volumes can first sync what its program has written.
+        let mounts = |node: &NodeId| {
+            let volume = self.report(*node).and_then(|it| it.volume.as_ref());
+            volume.is_some_and(|it| it.used_bytes.is_some())
+        };
+        let newest = nodes.iter().copied().find(mounts).or(migrated);
+        nodes.sort_by_key(|node| (Some(*node) != newest, *node != me, !self.view.is_up(*node)));
+        nodes
+    }
+
     /// Returns whether an in-sync node other than `me` reports that it has the database, so that a
     /// lost replica could copy it from there.
     #[must_use]

@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::secret_name::SecretName;
 use crate::words::{Name, Wrong};
 
+#[doc(hidden)]
+pub mod delivery;
 pub mod health;
 pub mod restart;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! What etcd's operators administer: [`users`] and roles, [`members`], and the cluster's
 //! [`condition`]. [`incomplete`] decides whether the registry is whole, and [`logins`] when a login ends.
+//! `import` decides when a copy of an etcd cluster has caught up.
 //!
 //! Each is one [`Record`] under a reserved key of the registry. A host reads it, applies a change,
 //! and writes it back with a compare-and-swap, so the changes of all members have one order.
@@ -9,6 +10,8 @@
 extern crate alloc;
 
 pub mod condition;
+#[doc(hidden)]
+pub mod import;
 pub mod incomplete;
 pub mod logins;
 pub mod members;

@@ -7,7 +7,8 @@
 //! gossips new ones. A [`ticket`] contains what a new node needs to join. In a mesh too large to be
 //! fully connected, the [`overlay`] chooses each node's neighbours, and [`providers`] tracks which
 //! nodes have which content. [`lan`] discovers peers on a local network without configured
-//! addresses. [`mux`] multiplexes all traffic between two nodes over one connection.
+//! addresses. [`mux`] multiplexes all traffic between two nodes over one connection. `dial` schedules
+//! connection attempts, and `queues` orders a link's frames by their `class`.
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
 // Replicas must compute bit-identical results, so only integer arithmetic is allowed.
@@ -19,8 +20,12 @@ extern crate quorate_machine;
 
 pub mod audit;
 pub mod bootstrap;
+#[doc(hidden)]
+pub mod class;
 pub mod contact;
 pub mod detector;
+#[doc(hidden)]
+pub mod dial;
 pub mod gap;
 pub mod handshake;
 pub mod hunt;
@@ -30,6 +35,8 @@ pub mod mux;
 pub mod overlay;
 pub mod planted;
 pub mod providers;
+#[doc(hidden)]
+pub mod queues;
 pub mod spread;
 pub mod sync;
 pub mod ticket;

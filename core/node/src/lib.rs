@@ -23,6 +23,8 @@
 //! - `votes`: removing a former mesh member from the cluster's voters.
 //! - `own_chain`: the write fence, which blocks writes while the node may be missing entries of its
 //!   own.
+//! - `data_dir`: what is distrusted in a copied directory. `rebuild`: what is kept of a damaged log.
+//!   `fence`: when an operator or a mobile client may lift the write fence.
 //! - [`secondary`]: whether the node may create, open or write a secondary store.
 //! - `sampling`: replacing "all members" with a sample in meshes of thousands.
 //! - `log`: persisting records and deleting obsolete ones. `reads`: reading entry bodies, which the
@@ -54,7 +56,11 @@ mod checkpoint;
 mod children;
 mod counters;
 mod data;
+#[doc(hidden)]
+pub mod data_dir;
 mod expulsions;
+#[doc(hidden)]
+pub mod fence;
 mod forks;
 mod gossip;
 mod history;
@@ -68,6 +74,8 @@ mod own_chain;
 pub mod planted;
 mod providing;
 mod reads;
+#[doc(hidden)]
+pub mod rebuild;
 mod restore;
 mod retained_lists;
 mod sampling;

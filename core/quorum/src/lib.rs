@@ -67,6 +67,8 @@ pub mod nostr;
 mod outcome;
 pub mod planted;
 mod refusal;
+#[doc(hidden)]
+pub mod relay_view;
 pub mod report;
 mod reports;
 mod running;

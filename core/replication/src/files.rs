@@ -4,6 +4,7 @@
 //! - [`capture`] reads what has changed in the directories of a running program. Each of the
 //!   program's commits and fsyncs waits for that.
 //! - [`startup`] decides whether the archive or the local directory counts when the program starts.
+//! - `memo` decides whether the local directory still continues the archive.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,6 +14,8 @@ use core::ops::Range;
 use serde::{Deserialize, Serialize};
 
 pub mod capture;
+#[doc(hidden)]
+pub mod memo;
 #[doc(hidden)]
 pub mod patterns;
 pub mod startup;

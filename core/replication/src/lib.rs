@@ -52,6 +52,7 @@
 //! - [`Replication`]: the state machine, one on each node that has a replica.
 //! - [`local`]: the database file of one node: who may write to it, and whether it can be trusted.
 //! - [`files`]: captures directories, so that they can be replicated in a database.
+//! - `change_files`: which files of a history lead to a state, and which have expired.
 //! - [`quarantine`]: which quarantined files are retained.
 //! - [`tail`]: tracks how far a WAL that restarts periodically has been read, and whether any
 //!   commit was missed.
@@ -65,6 +66,8 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+#[doc(hidden)]
+pub mod change_files;
 pub mod files;
 mod history;
 pub mod local;

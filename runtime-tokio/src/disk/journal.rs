@@ -58,7 +58,7 @@ mod segment;
 pub use disk::{Directory, Disk, Memory};
 pub(crate) use monitor::{Monitor, Place};
 pub(crate) use salvage::salvage;
-pub(crate) use seal::{Found, SealFile};
+pub(crate) use seal::SealFile;
 pub use segment::HEADER_BYTES;
 use segment::{ValidPrefix, encode_record, header};
 

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use quorate_cluster::cluster::Seal;
 use quorate_machine::{Machine, NodeId};
+use quorate_mesh::dial::Target;
 
 use crate::disk::storage::Corrupted;
 use crate::host::observer::Observer;
-use crate::net::dial::Target;
 use crate::net::frame::{Lane, LanePositions};
 
 /// The adapter between a state machine and its application. Every method runs in the host's task

@@ -48,7 +48,6 @@ use crate::host::recorder::Stepper;
 use crate::host::restore::restore;
 use crate::net::accept::Acceptor;
 use crate::net::connect::dial;
-pub use crate::net::dial::{MAX_DIALS, MAX_HEARSAY, MAX_HEARSAY_PER_PEER, RELEASED_MS};
 use crate::net::frame::{Codec, LanePositions};
 use crate::net::handshakes::Handshakes;
 use crate::net::link::{Arrival, DialFailure, Inbox, LINK_QUEUE_BYTES};
@@ -60,6 +59,7 @@ use crate::net::tls::Identity;
 pub use crate::net::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, KEEPALIVE};
 use crate::net::{Listener, Liveness, Net};
 use crate::task;
+pub use quorate_mesh::dial::{MAX_DIALS, MAX_HEARSAY, MAX_HEARSAY_PER_PEER, RELEASED_MS};
 
 /// Default maximum number of concurrent links.
 pub const MAX_CONNECTIONS: usize = 256;
@@ -435,7 +435,7 @@ where
     /// Returns the time until the next timer or dial is due.
     fn next_wakeup(&mut self) -> Duration {
         let now = self.outbox.clock.now();
-        let due = earliest(self.machine.deadline(), self.outbox.dials.next());
+        let due = earliest(self.machine.deadline(), self.outbox.dials.deadline());
         due.map_or(MAX_SLEEP, |due| Duration::from_micros(due.since_us(now)).min(MAX_SLEEP))
     }
 
@@ -468,7 +468,7 @@ where
 
     fn dial(&mut self) {
         let now = self.outbox.clock.now();
-        if self.outbox.dials.next().is_none_or(|due| due > now) {
+        if self.outbox.dials.deadline().is_none_or(|due| due > now) {
             return;
         }
         let outbox = &mut self.outbox;

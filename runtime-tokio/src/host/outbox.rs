@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Effects, Input, Machine, NodeId};
+use quorate_mesh::dial::{Dials, Target};
+use quorate_mesh::queues::Outgoing;
 use tracing::{debug, info, warn};
 
 use crate::clock::Clock;
@@ -15,11 +17,9 @@ use crate::host::log::Log;
 use crate::host::random::random_u64;
 use crate::net::class::Class;
 use crate::net::closing::{CloseCounters, CloseReason};
-use crate::net::dial::{Dials, Target};
 use crate::net::frame::{Codec, Lane, LanePositions, seal};
 use crate::net::link::{Connected, FULL_LINKS, Link, LinkTask, accepted_wins, peer_to_evict};
 use crate::net::metrics::{ConnectionMetrics, LinkMetrics, MAX_PAST_PEERS, Metrics, Traffic};
-use crate::net::queues::Outgoing;
 use crate::net::rooms::greeting;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::CancellationToken;

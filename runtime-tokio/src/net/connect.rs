@@ -13,11 +13,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_mesh::dial::Target;
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::net::closing::CloseReason;
-use crate::net::dial::Target;
 use crate::net::link::{Connected, DialFailure};
 use crate::net::mux::{Connection, ConnectionInfo, IncomingStreams, MuxStream, Stream};
 use crate::net::reach::{Dialler, tls_handshake, unreachable};

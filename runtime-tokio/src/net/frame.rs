@@ -13,6 +13,9 @@ use std::{io, mem};
 
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_machine::Machine;
+#[doc(inline)]
+pub use quorate_mesh::queues::HEADER_BYTES;
+use quorate_mesh::queues::{FRAGMENT, LAST_FRAGMENT};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
@@ -28,12 +31,6 @@ const GROW_BYTES: usize = 64 << 10;
 
 /// Size of the stream's read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 16 << 10;
-
-/// Size of a frame's length prefix, in bytes.
-pub const HEADER_BYTES: usize = 4;
-
-const FRAGMENT: u32 = 1 << 31;
-const LAST_FRAGMENT: u32 = 3 << 30;
 
 /// A durability class. It selects the file to which a record is written, and the records for which
 /// an effect must wait.
@@ -184,13 +181,6 @@ pub fn seal(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Bytes, FrameError> {
     Ok(out.into())
 }
 
-/// Appends a fragment with a part of a frame's body.
-pub(crate) fn append_fragment(part: &[u8], is_last: bool, out: &mut Vec<u8>) {
-    let flags = if is_last { LAST_FRAGMENT } else { FRAGMENT };
-    out.extend_from_slice(&(part.len() as u32 | flags).to_le_bytes());
-    out.extend_from_slice(part);
-}
-
 /// Reads consecutive frames from a stream.
 #[derive(Debug)]
 pub struct FrameReader<R> {
@@ -273,6 +263,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_mesh::queues::{Outgoing, SendQueues, append_fragment, cost_bytes};
+
     use super::*;
 
     const IDLE: Duration = Duration::from_secs(60);
@@ -288,6 +280,34 @@ mod tests {
         assert_eq!(frames.next().await.unwrap().unwrap(), &b"one"[..]);
         assert_eq!(frames.next().await.unwrap().unwrap(), &[7; 200_000][..]);
         assert!(frames.next().await.unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn small_frames_pass_a_large_one_that_has_begun() {
+        let frame = |letter, bytes| seal(|out| out.resize(HEADER_BYTES + bytes, letter)).unwrap();
+        for (class, expected) in [(Class::Control, b"ulc"), (Class::Bulk, b"ucl")] {
+            let mut waiting = SendQueues::new(true);
+            let mut wire = Vec::new();
+            waiting.push(Outgoing::new(class, frame(b'l', 100_000)));
+            let mut cost = waiting.gather(&mut wire).cost;
+            waiting.push(Outgoing::new(Class::Control, frame(b'c', 1)));
+            waiting.push(Outgoing {
+                class: Class::Control,
+                is_urgent: true,
+                frame: frame(b'u', 1),
+            });
+            while !waiting.is_empty() {
+                let mut batch = Vec::new();
+                cost += waiting.gather(&mut batch).cost;
+                wire.extend(batch);
+            }
+            assert_eq!(cost, 100_002 + 3 * cost_bytes(&frame(0, 0)));
+            let mut frames = FrameReader::new(&wire[..], Duration::MAX);
+            for letter in *expected {
+                let bytes = if letter == b'l' { 100_000 } else { 1 };
+                assert_eq!(frames.next().await.unwrap().unwrap(), vec![letter; bytes]);
+            }
+        }
     }
 
     #[tokio::test]

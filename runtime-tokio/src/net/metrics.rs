@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_machine::NodeId;
+#[doc(inline)]
+pub use quorate_mesh::dial::Unreached;
 
 use crate::durations::Durations;
 use crate::net::closing::CloseReason;
@@ -82,17 +84,6 @@ pub struct LinkMetrics {
     pub dialled: bool,
     /// Bytes queued for sending, including a fixed overhead per frame.
     pub queued_bytes: usize,
-}
-
-/// An address, configured by an operator or the state machine, that is currently unreachable.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unreached {
-    /// The dialled address.
-    pub addr: String,
-    /// The node that is expected at the address, or that last answered there.
-    pub node: Option<NodeId>,
-    /// The error from the last attempt.
-    pub error: String,
 }
 
 /// Bytes of frames transferred, before encryption.

@@ -9,10 +9,8 @@
 //! address is tried 250 ms after the previous one.
 
 pub(crate) mod accept;
-pub mod class;
 pub(crate) mod closing;
 pub(crate) mod connect;
-pub(crate) mod dial;
 pub mod frame;
 pub(crate) mod handshakes;
 pub(crate) mod interfaces;
@@ -20,7 +18,6 @@ pub mod link;
 pub(crate) mod metrics;
 pub(crate) mod mux;
 pub(crate) mod peer_keys;
-pub(crate) mod queues;
 pub(crate) mod reach;
 pub(crate) mod relay;
 pub mod rooms;
@@ -37,6 +34,8 @@ use std::net::SocketAddr;
 use std::task::Poll;
 use std::time::Duration;
 
+#[doc(inline)]
+pub use quorate_mesh::class;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::time::timeout;

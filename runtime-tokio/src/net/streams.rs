@@ -8,13 +8,13 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use quorate_machine::NodeId;
+use quorate_mesh::dial::Target;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use crate::net::closing::CloseReason;
 use crate::net::connect::dial;
-use crate::net::dial::Target;
 use crate::net::link::{Connected, DialFailure};
 use crate::net::reach::Dialler;
 use crate::net::rooms::{Rooms, greeting};

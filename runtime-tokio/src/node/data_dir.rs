@@ -60,6 +60,7 @@ use std::time::UNIX_EPOCH;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use quorate_machine::NodeId;
+use quorate_node::data_dir::{Instance, Mismatch, Role, Step};
 use quorate_store::identity::Identity;
 use tracing::{info, warn};
 
@@ -256,20 +257,17 @@ impl DataDir {
         };
         let mut old_journal = OldJournal::of(path)?;
         let journal = old_journal.open(path, &storage)?;
-        match instance {
-            Instance::Other => {
-                if role == Role::Main {
-                    old_journal.note()?;
-                    old_replicas::mark(path)?;
-                    secondary::mark_restored(path, &[])?;
-                }
-                // Do this last: until it is written, the next startup repeats the steps above.
-                distrust_log(path)?;
+        for step in instance.opening_steps(role) {
+            match step {
+                Step::DistrustJournal => old_journal.note()?,
+                Step::DistrustReplicas => old_replicas::mark(path)?,
+                Step::NoteRestored => secondary::note_restored(path)?,
+                Step::DistrustSecondaryStores => secondary::distrust_stores(path, &[])?,
+                Step::DistrustLog => distrust_log(path)?,
+                Step::OutdateCopies => outdate_copies(path),
             }
-            Instance::Trusted => outdate_copies(path),
-            Instance::Distrusted => {}
         }
-        let suspect = instance != Instance::Trusted;
+        let suspect = instance.is_suspect();
         let blob_store = Some(open_blob_store(path)?);
         Ok(DataDir { seed, storage, journal, suspect, old_journal, shelf: blob_store })
     }
@@ -298,13 +296,6 @@ impl DataDir {
         let blob_store = Some(open_blob_store(path)?);
         Ok(DataDir { seed, storage, journal, suspect: false, old_journal, shelf: blob_store })
     }
-}
-
-/// Which store a directory holds. Only the main one has a cluster and secondary stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    Main,
-    Secondary,
 }
 
 /// Removes a log whose creation was interrupted.
@@ -349,7 +340,8 @@ fn open_log(path: &Path) -> Result<Storage, StorageError> {
 fn open_or_rebuild(path: &Path, sources: &Sources) -> Result<Storage, DataDirError> {
     let problem = match rebuild::open_intact(path, sources, || open_log(path))? {
         Ok(storage) if storage.has_short_wal() => {
-            if instance(path)? == Instance::Trusted {
+            let found = instance(path)?;
+            if found.after_loss() != found {
                 distrust_log(path)?;
             }
             let problem = "its WAL has lost some of its contents";
@@ -360,12 +352,15 @@ fn open_or_rebuild(path: &Path, sources: &Sources) -> Result<Storage, DataDirErr
         Ok(storage) => return Ok(storage),
         Err(problem) => problem,
     };
-    // Damage to the log says nothing about the journal. A directory that is a copy stays one.
-    let is_original = match path.join(FILE_NAME).is_file() {
-        true => instance(path)? != Instance::Other,
-        false => has_original_instance(path)?,
+    let found = match path.join(FILE_NAME).is_file() {
+        true => instance(path)?,
+        false if has_original_instance(path)? => Instance::Distrusted,
+        false => Instance::Other,
     };
-    let adopt = || if is_original { distrust_log(path) } else { Ok(()) };
+    let adopt = || match found.after_loss() {
+        Instance::Distrusted => distrust_log(path),
+        _ => Ok(()),
+    };
     rebuild::rebuild(path, sources, &problem, adopt)??;
     Ok(open_log(path)?)
 }
@@ -475,15 +470,18 @@ fn write_instance_for(
 }
 
 /// Like [`instance`], but first replaces a damaged file if its spare shows that the directory is no
-/// copy. A missing one is the operator's sign of a rollback.
+/// copy.
 fn repair_instance(path: &Path) -> Result<Instance, DataDirError> {
-    let (file, found) = (path.join(INSTANCE_FILE), instance(path)?);
-    let may_be_damaged = found == Instance::Other && file.symlink_metadata().is_ok();
-    // A backup without the spare could have been written over the files. Only `sources` would then
-    // show that the log is old. But a backup would have brought a fingerprint along.
-    let is_garbled = fs::read(&file).is_ok_and(|it| !String::from_utf8_lossy(&it).contains(INODE));
-    let may_be_damaged = may_be_damaged && (is_garbled || Sources::read(path).is_some());
-    if !may_be_damaged || instance_in(path, SPARE_INSTANCE_FILE)? == Instance::Other {
+    let file = path.join(INSTANCE_FILE);
+    let found = instance(path)?;
+    let mismatch = (found == Instance::Other).then(|| Mismatch {
+        exists: file.symlink_metadata().is_ok(),
+        is_garbled: fs::read(&file).is_ok_and(|it| !String::from_utf8_lossy(&it).contains(INODE)),
+        has_sources: Sources::read(path).is_some(),
+    });
+    if !mismatch.is_some_and(Mismatch::defers_to_spare)
+        || instance_in(path, SPARE_INSTANCE_FILE)? == Instance::Other
+    {
         return Ok(found);
     }
     distrust_log(path)?;
@@ -568,17 +566,6 @@ fn make_private(path: &Path) -> Result<(), DataDirError> {
 
 fn restrict(path: &Path, mode: u32) -> Result<(), DataDirError> {
     fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error| io_at(path, error))
-}
-
-/// The result of comparing the log file with the fingerprints in `instance`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Instance {
-    /// The log is the file that this node has been writing to.
-    Trusted,
-    /// The log is the expected file, but it was missing records when last checked.
-    Distrusted,
-    /// The log is a different or unknown file.
-    Other,
 }
 
 fn instance(path: &Path) -> Result<Instance, DataDirError> {

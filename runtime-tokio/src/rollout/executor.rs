@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_machine::NodeId;
+use quorate_mesh::dial::backoff_ms;
 use quorate_quorum::signal::{Artifact, Genesis, Proposal, ProposalId};
 use quorate_quorum::{Certificate, Command, RunError};
 use tokio::sync::watch;
@@ -37,7 +38,6 @@ use super::http;
 use super::settings::{Settings, Source};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::random::random_u64;
-use crate::net::dial::backoff_ms;
 
 /// Bounds on the delay before a failed fetch is retried, in milliseconds. The delay doubles each
 /// time.

@@ -6,9 +6,10 @@
 //! none of these affects what was read, the capture shows the instant at which the round began.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use alloc::vec;
 use alloc::vec::Vec;
-use alloc::{format, vec};
+use core::fmt;
 
 use quorate_machine::sorted::{SortedMap, SortedSet};
 
@@ -44,10 +45,10 @@ pub enum Scope {
 
 /// The replicated directories on this node.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
-pub trait Directories {
+pub trait Directories<E = String> {
     /// Returns the changes since the last call, including each one that a read has seen. Returns
     /// `None` if some were lost.
-    fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, String>;
+    fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, E>;
     /// Reads an entry and stores its chunks. `known` is its last version. Unless it `has_changed`,
     /// that may be returned if the stamp is the same.
     fn read(
@@ -55,10 +56,33 @@ pub trait Directories {
         path: &[u8],
         known: Option<&Entry>,
         has_changed: bool,
-    ) -> Result<Option<Entry>, String>;
+    ) -> Result<Option<Entry>, E>;
     /// Starts watching a directory, and then returns the names in it. Returns `None` if it may not
     /// be read.
-    fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, String>;
+    fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, E>;
+}
+
+/// The directories have more than [`MAX_ENTRIES`] entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TooManyEntries;
+
+impl fmt::Display for TooManyEntries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "`files` can have at most {MAX_ENTRIES} files and directories: leave some of them out"
+        )
+    }
+}
+
+impl core::error::Error for TooManyEntries {}
+
+/// For [`Directories`] whose errors are text.
+impl From<TooManyEntries> for String {
+    fn from(error: TooManyEntries) -> String {
+        error.to_string()
+    }
 }
 
 /// The result of a capture, which must be applied to the archive in one transaction.
@@ -118,7 +142,7 @@ impl Tracker {
         *noted = change.max(*noted);
     }
 
-    fn poll(&mut self, source: &mut impl Directories) -> Result<Vec<(Path, Change)>, String> {
+    fn poll<E>(&mut self, source: &mut impl Directories<E>) -> Result<Vec<(Path, Change)>, E> {
         let news =
             source.poll()?.filter(|news| news.len() + self.changed.len() <= MAX_CHANGED::get());
         bug!(overflow_is_not_rescanned => let news = Some(news.unwrap_or_default()));
@@ -133,12 +157,12 @@ impl Tracker {
     /// # Errors
     ///
     /// Fails if they cannot be read, or have too many entries. The tracker is then unusable.
-    pub fn capture(
+    pub fn capture<E: From<TooManyEntries>>(
         &mut self,
-        source: &mut impl Directories,
+        source: &mut impl Directories<E>,
         archive: &Tree,
         mut scope: Scope,
-    ) -> Result<Capture, String> {
+    ) -> Result<Capture, E> {
         let mut capture = Capture::default();
         self.poll(source)?;
         let mut flushed = core::mem::take(&mut self.flushed);
@@ -208,13 +232,13 @@ impl Capture {
         archive.range(below(of)).map(|(path, _)| path).chain(new)
     }
 
-    fn read(
+    fn read<E: From<TooManyEntries>>(
         &mut self,
-        source: &mut impl Directories,
+        source: &mut impl Directories<E>,
         archive: &Tree,
         top: &Path,
         change: Change,
-    ) -> Result<(), String> {
+    ) -> Result<(), E> {
         let mut left = vec![top.clone()];
         while let Some(path) = left.pop() {
             let entry = source.read(&path, self.get(archive, &path), path == *top)?;
@@ -232,9 +256,7 @@ impl Capture {
             }
             self.set(archive, path, entry);
             if self.entries.len().max(archive.len()) > MAX_ENTRIES {
-                return Err(format!(
-                    "`files` can have at most {MAX_ENTRIES} files and directories: leave some of them out"
-                ));
+                return Err(TooManyEntries.into());
             }
         }
         Ok(())

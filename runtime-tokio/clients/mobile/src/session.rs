@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::content::shape::GROUP_BYTES;
+use quorate_core::node::data_dir::Instance;
+use quorate_core::node::fence::instance_at_stop;
 use quorate_runtime_tokio::node::content::BlobRetention;
 use quorate_runtime_tokio::node::data_dir::{self, DataDir};
 use quorate_runtime_tokio::node::stores::declared::{self, Declared};
@@ -304,9 +306,9 @@ async fn stop_store(store: &Opened, running: RunningNode) -> Result<()> {
 /// off.
 pub(crate) async fn save_fence(store: &Opened) -> Result<()> {
     if store.node.was_suspect() {
-        match store.node.quick_status().await.is_ok_and(|status| status.node.writable) {
-            true => data_dir::trust_log(&store.data)?,
-            false => data_dir::distrust_log(&store.data)?,
+        match instance_at_stop(store.node.quick_status().await.ok().map(|it| it.node.writable)) {
+            Instance::Trusted => data_dir::trust_log(&store.data)?,
+            _ => data_dir::distrust_log(&store.data)?,
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_core::membership::State;
 use quorate_core::node::JoinError;
+use quorate_core::node::fence::{Obstacle, Survey};
 use quorate_core::ticket::Ticket;
 use quorate_runtime_tokio::node::stores::FIRST;
 use quorate_runtime_tokio::node::{Node, NodeError};
@@ -185,9 +186,6 @@ pub(crate) async fn join(engine: &Arc<Engine>, ticket: Ticket, deadline: Instant
 }
 
 /// Lifts the write fence of each store, once every member with an address has been synced with it.
-///
-/// The library waits for all members, but two phones can never connect to each other. Whatever
-/// another phone has of this node's chain came through a member with an address.
 pub(crate) async fn recover(engine: &Arc<Engine>, deadline: Instant) -> Result<()> {
     loop {
         let session = engine.acquire(Mode::Online).await?;
@@ -210,20 +208,24 @@ async fn recover_store(session: &Session, name: &str, deadline: Instant) -> Resu
     while store.node.was_suspect() && !store.node.quick_status().await?.node.writable {
         let limit = deadline.saturating_duration_since(Instant::now());
         let synced = store.node.sync(None, limit).await?;
-        // Read these after the sync, which may reveal members that are newer than the backup.
-        let mut missing = session.main.node.contacts().await?;
-        if missing.is_empty() && has_other_members(&session.main.node).await? {
-            return Err(QuorateError::WriteFenced(NO_ADDRESSES.to_owned()));
-        }
-        missing.retain(|contact| {
-            contact.node != store.node.id()
-                && declared.as_ref().is_none_or(|store| store.is_for(&contact.node))
-                && !synced.iter().any(|one| one.in_sync && one.peer == contact.node)
-        });
-        let Some(contact) = missing.first() else {
-            store.node.trust_disk().await?;
-            break;
+        let in_sync: Vec<_> = synced.iter().filter(|it| it.in_sync).map(|it| it.peer).collect();
+        let survey = Survey {
+            me: store.node.id(),
+            contacts: &session.main.node.contacts().await?,
+            has_other_members: has_other_members(&session.main.node).await?,
+            in_sync: &in_sync,
         };
+        let contact =
+            match survey.obstacle(|node| declared.as_ref().is_none_or(|it| it.is_for(node))) {
+                Some(Obstacle::NotSynced(contact)) => contact,
+                Some(Obstacle::NoAddresses) => {
+                    return Err(QuorateError::WriteFenced(NO_ADDRESSES.to_owned()));
+                }
+                None => {
+                    store.node.trust_disk().await?;
+                    break;
+                }
+            };
         if Instant::now() >= deadline {
             return Err(QuorateError::Unavailable(format!(
                 "store `{name}` stays read-only: {} at {} may have newer writes of this node and \

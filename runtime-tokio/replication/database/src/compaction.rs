@@ -10,6 +10,7 @@ use std::io::BufReader;
 use std::time::Duration;
 
 use quorate_platform::fs;
+use quorate_replication::change_files::expired;
 
 use crate::error::{Error, IoContext};
 use crate::folder::{Folder, To, now_ms};
@@ -162,14 +163,7 @@ impl Folder {
     /// Removes the files that are needed only for states before `before_ms`.
     fn remove(&self, before_ms: u64) -> Result<(), Error> {
         let items = self.items()?;
-        let mut base: Option<&ChangeFile> = None;
-        for item in items.iter().filter(|item| item.first == 1) {
-            if item.header()?.at_ms <= before_ms && base.is_none_or(|base| base.last < item.last) {
-                base = Some(item);
-            }
-        }
-        let Some(base) = base else { return Ok(()) };
-        let mut old = items.iter().filter(|item| item.last <= base.last && *item != base);
+        let mut old = expired(&items, before_ms)?.into_iter();
         old.try_for_each(|item| fs::remove_file(&item.path).doing("remove", &item.path))
     }
 }

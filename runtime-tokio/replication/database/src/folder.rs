@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub use quorate_replication::Position;
 
 use quorate_platform::fs::{self, File};
+pub use quorate_replication::change_files::To;
 
 use crate::change::Change;
 use crate::error::{Error, IoContext};
@@ -23,7 +24,6 @@ use crate::image::Image;
 use crate::ltx::Header;
 use crate::opened::with_suffix;
 use crate::pace::PacedFile;
-pub use crate::plan::To;
 use crate::plan::{self, ChangeFile, SNAPSHOTS};
 
 /// A folder of changes.

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use quorate_replication::files::capture::{Directories, Scope, Tracker};
+use quorate_replication::files::memo::Memo;
 use quorate_replication::files::startup::{Action, rereads_all};
 use quorate_replication::files::{Chunk, Entry, Path, Stamp, Tree, join};
 
@@ -14,7 +15,7 @@ use crate::archive::Archive;
 use crate::config::{Config, Progress};
 use crate::error::Error;
 use crate::extract::Extraction;
-use crate::memo::Memo;
+use crate::memo::{self, Examined};
 use crate::quarantine::Quarantine;
 use crate::root::{KEY_BYTES, Root};
 use crate::source::{Local, Source};
@@ -102,7 +103,7 @@ impl Archiver {
         };
         let (mut local, mut archive) = (Local::open(config)?, Archive::open(&config.archive)?);
         let mut tree = archive.load()?;
-        let mut memo = Memo::read(&config.state).unwrap_or_default();
+        let mut memo = memo::read(&config.state).unwrap_or_default();
         let generation = archive.state()?.0;
         archive.own_generation = memo.continues(generation).then_some(generation);
         let actions = decide(&local, &archive, &tree, &memo)?;
@@ -123,7 +124,7 @@ impl Archiver {
         archive.publish(&mut tree, removed, true)?;
         local.watcher = Some(
             Watcher::new(local.roots.iter().map(|root| root.path.clone()).collect())
-                .map_err(|error| format!("cannot watch `files`: {error}"))?,
+                .map_err(Error::Watch)?,
         );
         let mut archiver = Archiver {
             archive,
@@ -140,8 +141,8 @@ impl Archiver {
         };
         archiver.update(Scope::All, !imports, progress)?;
         archiver.archive.claim()?;
-        Memo::write(&config.state, None, &archiver.tree)?;
-        Memo::reserve(&config.state)?;
+        memo::write(&config.state, None, &archiver.tree)?;
+        memo::reserve(&config.state)?;
         archiver.local.go_live();
         Ok(archiver)
     }
@@ -243,8 +244,7 @@ impl Archiver {
             tree: Some(&self.tree),
             progress,
         };
-        let capture =
-            self.tracker.capture(&mut source, &self.tree, scope).map_err(Error::Capture)?;
+        let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
         self.local.flushed.clear();
         self.search.1 |= !capture.entries.is_empty();
         self.is_settled = capture.unsettled.is_none();
@@ -448,7 +448,7 @@ impl Archiver {
                 entry.stamp.changed_ns = 0;
             }
         }
-        Memo::write(&self.local.config.state, self.archive.own_generation, &self.tree)
+        memo::write(&self.local.config.state, self.archive.own_generation, &self.tree)
     }
 }
 
@@ -465,7 +465,9 @@ fn extract(
     let quarantine = &Quarantine::next(&state);
     let replaced = actions.iter().filter(|(_, action)| *action == Action::Extract);
     let replaced: Vec<Path> = replaced.map(|(key, _)| (*key).clone()).collect();
-    memo.invalidate(&state, &replaced, generation)?;
+    if memo.invalidate(&replaced, generation) {
+        memo::write(&state, memo.generation, &memo.tree)?;
+    }
     local.rereads = rereads_all(&memo.tree);
     for (key, action) in actions {
         let remembered = &memo.tree;
@@ -477,9 +479,9 @@ fn extract(
         let damaged = extraction.find_damaged(key, tree)?;
         if !damaged.is_empty() {
             // An interrupted repair must not pass for a change to import.
-            Memo::write(&state, None, remembered)?;
+            memo::write(&state, None, remembered)?;
             extraction.repair(&damaged, tree)?;
-            Memo::write(&state, memo.generation, remembered)?;
+            memo::write(&state, memo.generation, remembered)?;
         }
     }
     local.rereads = false;
@@ -496,7 +498,8 @@ fn decide(
     let (generation, importer) = archive.state()?;
     let importer = importer.filter(|node| *node != local.config.node);
     let action = |root: &Root| {
-        let situation = memo.situation(&local.config, root, tree, generation, importer.is_some());
+        let directory = Examined { config: &local.config, root };
+        let situation = memo.situation(&root.key, &directory, tree, generation, importer.is_some());
         Some(situation.decide()).filter(|it| *it != Action::Refuse).ok_or_else(|| {
             Error::ImportUnfinished(importer.clone().unwrap_or_default(), root.path.clone())
         })

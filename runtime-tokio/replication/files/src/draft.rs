@@ -65,7 +65,7 @@ impl Draft {
         let mut archive = Archive::open_draft(&draft.path)?;
         let mut source =
             Source { local: &mut local, archive: Some(&mut archive), tree: None, progress };
-        tracker.capture(&mut source, &Tree::new(), Scope::All).map_err(Error::Capture)?;
+        tracker.capture(&mut source, &Tree::new(), Scope::All)?;
         archive.commit(0).map(|()| draft)
     }
 

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_replication::files::capture::TooManyEntries;
+
 /// Why the directories and their archive cannot be kept equal.
 #[derive(Debug, thiserror::Error)]
 #[doc(hidden)]
@@ -44,9 +46,10 @@ pub enum Error {
     /// The reason that the progress callback has given.
     #[error("{0}")]
     Cancelled(String),
-    /// The message of `Tracker::capture`.
-    #[error("{0}")]
-    Capture(String),
+    #[error("cannot watch `files`: {0}")]
+    Watch(io::Error),
+    #[error(transparent)]
+    TooManyEntries(#[from] TooManyEntries),
 }
 
 /// The released functions return text.

@@ -123,7 +123,7 @@ impl Extraction<'_> {
         let mut source =
             Source { local: self.local, archive: None, tree: None, progress: self.progress };
         let capture = Tracker::new(vec![key.clone()]).capture(&mut source, remembered, Scope::All);
-        let mut found = capture.map_err(Error::Capture)?.entries;
+        let mut found = capture?.entries;
         for (path, entry) in remembered.range(below(key)) {
             found.entry(path.clone()).or_insert_with(|| Some(entry.clone()));
         }

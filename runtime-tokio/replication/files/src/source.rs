@@ -456,16 +456,14 @@ impl Source<'_> {
     }
 }
 
-impl Directories for Source<'_> {
-    fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, String> {
+impl Directories<Error> for Source<'_> {
+    fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, Error> {
         let local = &mut *self.local;
         local.last_parent = None;
         let Some(watcher) = &mut local.watcher else { return Ok(Some(Vec::new())) };
         local.polled_ns =
             [local.polled_ns[1], UNIX_EPOCH.elapsed().map_or(0, |it| it.as_nanos() as i64)];
-        let mut changes = watcher
-            .poll(&mut local.history)
-            .map_err(|error| format!("cannot watch `files`: {error}"))?;
+        let mut changes = watcher.poll(&mut local.history).map_err(Error::Watch)?;
         for root in &mut local.roots {
             if root.follow_replacement()? {
                 changes = None;
@@ -499,19 +497,20 @@ impl Directories for Source<'_> {
         path: &[u8],
         known: Option<&Entry>,
         has_changed: bool,
-    ) -> Result<Option<Entry>, String> {
-        Ok(self.read_entry(path, known, has_changed)?)
+    ) -> Result<Option<Entry>, Error> {
+        self.read_entry(path, known, has_changed)
     }
 
-    fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, String> {
+    fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, Error> {
         // A scan that reads no file must be cancellable too.
         (self.progress)(if self.archive.is_some() { "replicating" } else { "checking" }, 0)
+            .map_err(Error::Cancelled)
             .inspect_err(|_| self.local.was_interrupted = true)?;
         let listed = self.local.root(path).locate(path).and_then(|at| {
             let directory = at.open()?;
             self.local.watcher.iter_mut().try_for_each(|it| it.add(&directory, path))?;
             fs::read_dir(path_of(&directory))?.map(|it| Ok(it?.file_name().into_vec())).collect()
         });
-        Ok(listed.map(Some).or_else(|error| self.tolerate(path, error, Some(Vec::new()), None))?)
+        listed.map(Some).or_else(|error| self.tolerate(path, error, Some(Vec::new()), None))
     }
 }

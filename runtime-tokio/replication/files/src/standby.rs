@@ -5,6 +5,7 @@
 
 use std::fs::{File, TryLockError};
 
+use quorate_replication::files::memo::Memo;
 use quorate_replication::files::startup::is_slow_to_extract;
 use quorate_replication::files::{Entry, Path, Stamp, Tree};
 
@@ -12,7 +13,7 @@ use crate::archive::{Archive, used_bytes};
 use crate::config::{Config, Progress};
 use crate::error::{Error, failed};
 use crate::extract::Extraction;
-use crate::memo::Memo;
+use crate::memo::{self, Examined};
 use crate::quarantine::Quarantine;
 use crate::root::{Root, stamp};
 use crate::source::Local;
@@ -71,16 +72,20 @@ pub fn extract_on_standby(
         return Ok(Some(generation));
     }
     let mut local = Local::open(&own)?;
-    let mut memo = Memo::read(&config.state).unwrap_or_default();
+    let mut memo = memo::read(&config.state).unwrap_or_default();
     let is_due = |root: &&Root| {
-        let situation = memo.situation(&local.config, root, &tree, generation, importer.is_some());
+        let directory = Examined { config: &local.config, root };
+        let situation =
+            memo.situation(&root.key, &directory, &tree, generation, importer.is_some());
         situation.extracts_on_standby(is_own(config, root))
     };
     let keys: Vec<Path> = local.roots.iter().filter(is_due).map(|it| it.key.clone()).collect();
     if keys.is_empty() {
         return Ok(Some(generation));
     }
-    memo.invalidate(&config.state, &keys, generation)?;
+    if memo.invalidate(&keys, generation) {
+        memo::write(&config.state, memo.generation, &memo.tree)?;
+    }
     let mut extraction = Extraction {
         local: &mut local,
         archive: &archive,
@@ -95,7 +100,7 @@ pub fn extract_on_standby(
     }
     // Files that the memo lacks would later be quarantined instead of deleted.
     memo.tree.extend(tree.into_iter().filter(|(_, it)| it.stamp != Stamp::default()));
-    Memo::write(&config.state, memo.generation, &memo.tree)?;
+    memo::write(&config.state, memo.generation, &memo.tree)?;
     result.map(|()| Some(generation))
 }
 
@@ -115,7 +120,7 @@ impl StandbyCheck {
     ///
     /// Fails if a directory cannot be opened.
     pub fn new(config: &Config) -> Result<Option<StandbyCheck>, Error> {
-        let mut tree = Memo::read(&config.state).unwrap_or_default().tree;
+        let mut tree = memo::read(&config.state).unwrap_or_default().tree;
         let bytes = tree.values().map(|it| it.stamp.length).sum();
         if !is_slow_to_extract(tree.len() as u64, bytes) {
             return Ok(None);
@@ -133,7 +138,7 @@ impl StandbyCheck {
     ///
     /// Fails if a directory cannot be opened.
     pub fn of_stopped(config: &Config) -> Result<Option<StandbyCheck>, Error> {
-        let memo = Memo::read(&config.state).filter(|it| it.generation.is_some());
+        let memo = memo::read(&config.state).filter(|it| it.generation.is_some());
         let Some(Memo { mut tree, .. }) = memo else { return Ok(None) };
         let mut existing = config.clone();
         existing.directories.retain(|(_, path)| path.exists());
@@ -169,7 +174,7 @@ impl StandbyCheck {
             return Ok(false);
         };
         memo.tree.values_mut().filter(|it| it.stamp == damaged).for_each(|it| it.stamp = now);
-        Memo::write(&self.local.config.state, memo.generation, &memo.tree).map(|()| true)
+        memo::write(&self.local.config.state, memo.generation, &memo.tree).map(|()| true)
     }
 
     /// Verifies about a megabyte. A damaged file is quarantined, and the next extraction writes it again.
@@ -189,7 +194,7 @@ impl StandbyCheck {
         let Some(path) = damaged else { return Ok(verified) };
         let Some(_lock) = try_lock(&self.local.config)? else { return Ok(verified) };
         let state = &self.local.config.state;
-        let memo = Memo::read(state).unwrap_or_default();
+        let memo = memo::read(state).unwrap_or_default();
         if memo.tree.get(&path) != self.tree.get(&path) {
             return Ok(verified);
         }

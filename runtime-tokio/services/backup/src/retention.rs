@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_repository::{Prune, Pruned, Role, Standing, TakeInventory, sequence};
+use quorate_repository::{Policy, Prune, Pruned, Role, Standing, Summary, TakeInventory};
 
 use crate::error::Error;
 use crate::host::Host;
@@ -10,13 +10,6 @@ use crate::layout::BACKUPS;
 use crate::lock::Lock;
 use crate::manifest::{Contents, Manifest};
 use crate::repository::Repository;
-
-/// Minimum number of backups that retention by age keeps, so that one wrong clock reading cannot
-/// empty a repository.
-const MIN_KEPT_BY_AGE: usize = 3;
-
-/// A pause between two backups counts in full up to this length, or up to twice the usual one.
-const MAX_PAUSE_MS: u64 = 86_400_000;
 
 /// A retention policy for backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,50 +45,32 @@ impl Retention {
     /// registry never displaces one that has it.
     #[must_use]
     pub fn expired<'a>(self, all: &'a [Manifest], latest: &Manifest) -> Vec<&'a Manifest> {
-        self.expired_among(all.iter().collect(), latest)
+        let summaries: Vec<_> = all.iter().map(summary).collect();
+        let indexes: Vec<usize> = (0..all.len()).collect();
+        let expired = self.policy().select(&summaries, &indexes, &summary(latest));
+        expired.into_iter().map(|at| &all[at]).collect()
     }
 
-    fn expired_among<'a>(self, all: Vec<&'a Manifest>, latest: &Manifest) -> Vec<&'a Manifest> {
-        let new = &latest.origin;
-        let series = all.into_iter().rev().filter(|old| {
-            (&old.origin.mesh, &old.origin.node, old.origin.scheduled)
-                == (&new.mesh, &new.node, new.scheduled)
-        });
-        let series: Vec<&Manifest> = series.collect();
-        let pause_ms = |later: &Manifest, earlier: &Manifest| {
-            later.origin.created_ms.saturating_sub(earlier.origin.created_ms)
-        };
-        let mut pauses_ms: Vec<u64> = series.windows(2).map(|it| pause_ms(it[0], it[1])).collect();
-        pauses_ms.sort_unstable();
-        let usual_ms = pauses_ms.get(pauses_ms.len() / 2).copied().unwrap_or(0);
-        let max_pause_ms = MAX_PAUSE_MS.max(usual_ms.saturating_mul(2));
-        let mut next = latest;
-        let mut counted_ms = 0_u64;
-        let (mut newer, mut expired) = (Vec::<(bool, bool)>::new(), Vec::new());
-        for old in series {
-            counted_ms = counted_ms.saturating_add(pause_ms(next, old).min(max_pause_ms));
-            next = old;
-            let (complete, registry) = (old.is_complete(), has_registry(old));
-            let covers = |new: &&(bool, bool)| (new.0 || !complete) && (new.1 || !registry);
-            let rank = newer.iter().filter(covers).count();
-            let is_expired = match self {
-                Retention::Count(count) => rank >= count.get(),
-                Retention::Age(age) => {
-                    let old_ms = pause_ms(latest, old).min(counted_ms);
-                    rank >= MIN_KEPT_BY_AGE && Duration::from_millis(old_ms) > age
-                }
-            };
-            if is_expired && old.id != latest.id {
-                expired.push(old);
-            }
-            newer.push((complete, registry));
+    fn policy(self) -> Policy {
+        match self {
+            Retention::Count(count) => Policy::Count(count),
+            Retention::Age(age) => Policy::Age(age),
         }
-        expired
     }
 }
 
-fn has_registry(backup: &Manifest) -> bool {
-    backup.parts.iter().any(|part| matches!(part.contents, Contents::Registry { .. }))
+fn summary(backup: &Manifest) -> Summary<'_, impl PartialEq> {
+    let origin = &backup.origin;
+    Summary {
+        id: &backup.id,
+        series: (&origin.mesh, &origin.node, origin.scheduled),
+        created_ms: origin.created_ms,
+        is_complete: backup.is_complete(),
+        has_registry: backup
+            .parts
+            .iter()
+            .any(|it| matches!(it.contents, Contents::Registry { .. })),
+    }
 }
 
 impl Repository {
@@ -111,15 +86,11 @@ impl Repository {
         latest: &Manifest,
     ) -> Result<Collected, Error> {
         let all = self.list().await?.backups;
-        let policy = |some: &[usize]| {
-            let expired =
-                retention.expired_among(some.iter().map(|at| &all[*at]).collect(), latest);
-            expired.iter().filter_map(|old| all.iter().position(|it| it.id == old.id)).collect()
-        };
         let mut ids = Vec::new();
         if let Some(own) = all.iter().position(|it| it.id == latest.id) {
             let standings = self.standings(&all, latest).await?;
-            let expired = quorate_repository::expired(&standings, own, policy);
+            let summaries: Vec<_> = all.iter().map(summary).collect();
+            let expired = retention.policy().deletions(&summaries, &standings, own);
             ids.extend(expired.into_iter().map(|at| all[at].id.clone()));
         }
         self.delete(ids).await
@@ -137,12 +108,12 @@ impl Repository {
         latest: &Manifest,
     ) -> Result<Vec<Standing>, Error> {
         let inventory = Host::new(self, None).run(&mut TakeInventory::default()).await?;
-        let standing = |old: &Manifest| Standing {
-            is_whole: inventory.has_all(old.chunks()),
-            is_replaced: (latest.is_complete() || !old.is_complete())
-                && (has_registry(latest) || !has_registry(old))
-                // One that was made while `latest` was paused has newer data.
-                && self.began_after.is_none_or(|last| sequence(&old.id) <= Some(last)),
+        let standing = |old: &Manifest| {
+            summary(old).standing(
+                &summary(latest),
+                self.began_after,
+                inventory.has_all(old.chunks()),
+            )
         };
         Ok(all.iter().map(standing).collect())
     }

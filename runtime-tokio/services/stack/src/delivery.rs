@@ -1,42 +1,18 @@
 //! Brings the files beside a Compose file into the stack's volume.
-//!
-//! A Compose file does not say whether a writable `./config` is configuration, which each deploy must update,
-//! or data, which no deploy may touch. Once a service has changed or added a file there, only the user knows,
-//! and must say so. So a database in `./data` is never mixed with the one on a developer's machine. Until the
-//! user has, nothing is deleted either, since an earlier deploy may have brought uploads along.
-//!
-//! A record in the volume lists what was delivered. The new list is added to it before the first change, so
-//! an interrupted delivery is not taken for the work of a service.
+//! [`quorate_apps::stack::delivery`] decides which of them are updated or deleted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
+use quorate_apps::stack::delivery::{self, DIRECTORY, EXECUTABLE, LINK, Listing, Record, Settings};
 
 use crate::error::{Error, failed};
 use crate::project::{OWN_DIRECTORY, Permissions, Place, Project};
 
 const REPLACED: &str = "replaced";
-const DIRECTORY: &str = "directory";
-const LINK: &str = "link ";
-const EXECUTABLE: &str = " executable";
-
-/// A description of each entry's contents, by its path in the place. That of the place itself is empty.
-type Listing = BTreeMap<PathBuf, String>;
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Record {
-    /// The artifact that was last compared with the place.
-    artifact: PathBuf,
-    /// The version that the place has, followed by those whose delivery was interrupted.
-    versions: Vec<Listing>,
-    /// The files that came with a take-over. They may be data, so each is kept when it is replaced.
-    #[serde(default)]
-    adopted: BTreeSet<PathBuf>,
-}
 
 /// The comparison of one place with an artifact.
 #[derive(Debug)]
@@ -45,30 +21,24 @@ pub struct Delivery {
     pub place: String,
     /// Its path relative to the Compose file.
     pub shown: String,
+    files: Files,
+    comparison: delivery::Delivery<PathBuf>,
+}
+
+/// The files of one place, in the volume and in the artifact.
+#[derive(Debug)]
+struct Files {
+    place: String,
+    shown: PathBuf,
     volume: PathBuf,
     artifact: PathBuf,
     /// The places below it, which have deliveries of their own.
     nested: Vec<PathBuf>,
-    /// Whether it may hold a service's data.
-    is_writable: bool,
-    /// Whether the user has declared that the project's files replace the services'.
-    overwrites: bool,
     private: BTreeMap<PathBuf, Permissions>,
-    record: Record,
-    shipped: Listing,
 }
 
 /// What a delivery would do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Outcome {
-    /// The place has the artifact's files, or they are unchanged since the last deploy.
-    Current,
-    /// It changes files.
-    Update,
-    /// It changes nothing, because a service has written this file.
-    Conflict(PathBuf),
-}
+pub type Outcome = delivery::Outcome<PathBuf>;
 
 /// Returns a delivery for each place that has not been compared with the extracted `artifact`.
 ///
@@ -81,32 +51,26 @@ pub fn due(project: &Project, artifact: &Path, volume: &Path) -> Result<Vec<Deli
         let Place::Beside { path, is_writable, shipped: Some(_) } = kind else { continue };
         let below = project.places.keys().filter(|it| *it != place);
         let nested = below.filter_map(|it| Path::new(it).strip_prefix(place).ok());
-        let mut delivery = Delivery {
+        let files = Files {
             place: place.clone(),
-            shown: path.clone(),
+            shown: path.into(),
             volume: volume.to_owned(),
             artifact: artifact.to_owned(),
             nested: nested.map(Path::to_owned).collect(),
-            is_writable: *is_writable && !project.overwritten.contains(place),
-            overwrites: project.overwritten.contains(place),
             private: project.private.clone(),
-            record: Record::default(),
-            shipped: Listing::new(),
         };
-        delivery.record = delivery.read_record()?;
-        if Some(delivery.record.artifact.as_os_str()) != artifact.file_name() {
-            let source = artifact.join(place);
-            for path in delivery.walk(&source)? {
-                let contents = describe(&join(&source, &path))?;
-                delivery.shipped.extend(contents.map(|it| (path, it)));
-            }
-            // The services have run since these files were packed, and the place has what they left.
-            if project.is_taken_over && *is_writable && delivery.record.versions.is_empty() {
-                delivery.record.versions.push(delivery.shipped.clone());
-                delivery.record.adopted = delivery.shipped.keys().cloned().collect();
-            }
-            all.push(delivery);
+        let record = files.read_record()?;
+        if Some(record.artifact.as_os_str()) == artifact.file_name() {
+            continue;
         }
+        let settings = Settings {
+            is_writable: *is_writable,
+            overwrites: project.overwritten.contains(place),
+            is_taken_over: project.is_taken_over,
+        };
+        let name = artifact.file_name().unwrap_or_default().into();
+        let comparison = delivery::Delivery::new(settings, record, name, files.shipped()?);
+        all.push(Delivery { place: place.clone(), shown: path.clone(), files, comparison });
     }
     Ok(all)
 }
@@ -139,49 +103,7 @@ impl Delivery {
     ///
     /// Fails if a file cannot be read.
     pub fn outcome(&self) -> Result<Outcome, Error> {
-        if self.record.versions == std::slice::from_ref(&self.shipped) {
-            return Ok(Outcome::Current);
-        }
-        let mut outcome = Outcome::Current;
-        // Each path follows its parent, so no link of a service is followed.
-        for path in self.known_paths() {
-            let target = self.target(path);
-            if self.is_writable && !self.shipped.contains_key(path) {
-                continue;
-            }
-            let has_parent = path.parent().is_none_or(|it| self.target(it).is_dir());
-            let found = if has_parent { describe(&target)? } else { None };
-            if is_same(found.as_ref(), self.shipped.get(path)) {
-                continue;
-            }
-            let delivered = || self.record.versions.iter().map(|it| it.get(path));
-            let is_own = delivered().any(|it| is_same(found.as_ref(), it));
-            // An engine leaves such an entry as a mount point, and a new place begins as one.
-            let is_vacant = found.is_none() || is_empty(&target)?;
-            let is_new = self.record.versions.first().is_none_or(|it| !it.contains_key(path));
-            let hides_files = self.is_writable && found.as_deref() == Some(DIRECTORY) && !is_vacant;
-            let is_file = found.as_ref().is_none_or(|it| it != DIRECTORY && !it.starts_with(LINK));
-            if hides_files || !(is_own || is_vacant && is_new || self.overwrites && is_file) {
-                return Ok(Outcome::Conflict(join(self.shown.as_ref(), path)));
-            }
-            outcome = Outcome::Update;
-        }
-        if outcome == Outcome::Update && self.is_writable {
-            // It may belong to a delivered file, as a write-ahead log does to its database.
-            return Ok(self.added_file()?.map_or(outcome, Outcome::Conflict));
-        }
-        Ok(outcome)
-    }
-
-    /// Returns a file that no deploy has brought. Mount points are empty, and do not count.
-    fn added_file(&self) -> Result<Option<PathBuf>, Error> {
-        let known = self.known_paths();
-        for path in self.walk(&self.target("".as_ref()))?.iter().filter(|it| !known.contains(it)) {
-            if lookup(&self.target(path))?.is_some_and(|it| it.is_file() && it.len() > 0) {
-                return Ok(Some(join(self.shown.as_ref(), path)));
-            }
-        }
-        Ok(None)
+        self.comparison.outcome(&self.files)
     }
 
     /// Acts on the [`outcome`](Self::outcome), and returns it. No service may be using a place that is updated.
@@ -190,100 +112,63 @@ impl Delivery {
     ///
     /// Fails if a file cannot be read or written. The delivery can then be repeated, or replaced by another.
     pub fn perform(mut self) -> Result<Outcome, Error> {
-        let outcome = self.outcome()?;
-        if outcome == Outcome::Update {
-            self.record.artifact.clear();
-            if self.record.versions.is_empty() {
-                self.record.versions.push(Listing::new());
-            }
-            self.record.versions.push(self.shipped.clone());
-            self.write_record()?;
-            self.remove_obsolete()?;
-            self.copy()?;
-        }
-        if !matches!(outcome, Outcome::Conflict(_)) {
-            self.record.versions = vec![std::mem::take(&mut self.shipped)];
-        }
-        self.record.artifact = self.artifact.file_name().unwrap_or_default().into();
-        self.write_record().map(|()| outcome)
-    }
-
-    fn known_paths(&self) -> BTreeSet<&PathBuf> {
-        self.record.versions.iter().chain([&self.shipped]).flat_map(Listing::keys).collect()
-    }
-
-    fn target(&self, path: &Path) -> PathBuf {
-        join(&self.volume.join(&self.place), path)
+        self.comparison.perform(&mut self.files)
     }
 
     /// Returns a file that the project no longer has, but which stays because the place is writable.
     #[must_use]
     pub fn leftover(&self) -> Option<PathBuf> {
-        let is_left =
-            |path: &&PathBuf| !self.shipped.contains_key(*path) && self.target(path).is_file();
-        let found = self.known_paths().into_iter().find(is_left).filter(|_| self.is_writable);
-        found.map(|path| join(self.shown.as_ref(), path))
+        self.comparison.leftover(&self.files)
+    }
+}
+
+impl delivery::Place<PathBuf> for Files {
+    type Error = Error;
+
+    fn describe(&self, path: &PathBuf) -> Result<Option<String>, Error> {
+        let has_parent = path.parent().is_none_or(|it| self.target(it).is_dir());
+        if has_parent { describe(&self.target(path)) } else { Ok(None) }
     }
 
-    fn remove_obsolete(&self) -> Result<(), Error> {
-        let is_obsolete = |path: &&PathBuf| !self.is_writable && !self.shipped.contains_key(*path);
-        for path in self.known_paths().into_iter().rev().filter(is_obsolete) {
-            let target = self.target(path);
-            match lookup(&target)? {
-                Some(found) if found.is_dir() && !is_empty(&target)? => {}
-                _ => remove(&target)?,
+    fn is_file(&self, path: &PathBuf) -> bool {
+        self.target(path).is_file()
+    }
+
+    fn is_directory(&self, path: &PathBuf) -> Result<bool, Error> {
+        Ok(lookup(&self.target(path))?.is_some_and(|it| it.is_dir()))
+    }
+
+    fn is_empty(&self, path: &PathBuf) -> Result<bool, Error> {
+        let path = &self.target(path);
+        match lookup(path)? {
+            Some(found) if found.is_dir() => {
+                Ok(fs::read_dir(path).map_err(failed("read", path))?.next().is_none())
+            }
+            found => Ok(found.is_none_or(|it| it.is_file() && it.len() == 0)),
+        }
+    }
+
+    fn files_with_data(&self) -> Result<Vec<PathBuf>, Error> {
+        let mut files = Vec::new();
+        for path in self.walk(&self.target("".as_ref()))? {
+            if lookup(&self.target(&path))?.is_some_and(|it| it.is_file() && it.len() > 0) {
+                files.push(path);
             }
         }
-        Ok(())
+        Ok(files)
     }
 
-    fn copy(&self) -> Result<(), Error> {
-        let top = self.target("".as_ref());
-        let Permissions { owner: (user, group), mode } =
-            Permissions::of(&fs::symlink_metadata(&top).map_err(failed("read", &top))?);
-        let draft = self.volume.join(OWN_DIRECTORY).join("delivering");
-        for (path, contents) in &self.shipped {
-            let target = self.target(path);
-            if describe(&target)?.as_ref() == Some(contents) {
-                continue;
-            }
-            let source = join(&self.artifact.join(&self.place), path);
-            remove(&draft)?;
-            let created = match contents.as_str() {
-                DIRECTORY => fs::create_dir(&draft),
-                _ if contents.starts_with(LINK) => {
-                    fs::read_link(&source).and_then(|it| symlink(it, &draft))
-                }
-                _ => fs::copy(&source, &draft).map(drop),
-            };
-            let inside = join(self.place.as_ref(), path);
-            let private = self.private.get(&inside).filter(|_| target != top);
-            let (user, group) = private.map_or((user, group), |it| it.owner);
-            created
-                .and_then(|()| lchown(&draft, Some(user), Some(group)))
-                .map_err(failed("copy", &source))?;
-            let is_executable = contents == DIRECTORY || contents.ends_with(EXECUTABLE);
-            // A single file keeps the mode that it began with, since a program may insist on it.
-            let base = if target == top && !top.is_dir() { mode & 0o666 } else { 0o644 };
-            let base = private.map_or(base, |it| it.mode & 0o666);
-            if self.record.adopted.contains(path) {
-                self.set_aside(&inside)?;
-            }
-            if !contents.starts_with(LINK) {
-                set_mode(&draft, base | if is_executable { (base & 0o444) >> 2 } else { 0 })?;
-            }
-            if contents == DIRECTORY || lookup(&target)?.is_some_and(|it| it.is_dir()) {
-                remove(&target)?;
-            }
-            fs::rename(&draft, &target).map_err(failed("write", &target))?;
-        }
-        Ok(())
+    fn shown(&self, path: &PathBuf) -> PathBuf {
+        join(&self.shown, path)
     }
 
-    /// Keeps the first version of a file.
-    fn set_aside(&self, inside: &Path) -> Result<(), Error> {
-        let kept = Path::new(REPLACED).join(inside);
-        let file = self.volume.join(inside);
+    fn remove(&mut self, path: &PathBuf) -> Result<(), Error> {
+        remove(&self.target(path))
+    }
+
+    fn set_aside(&mut self, path: &PathBuf) -> Result<(), Error> {
+        let kept = Path::new(REPLACED).join(join(self.place.as_ref(), path));
+        let file = self.target(path);
         if lookup(&file)?.is_some_and(|it| it.is_file())
             && lookup(&self.volume.join(&kept))?.is_none()
         {
@@ -291,6 +176,67 @@ impl Delivery {
             fs::hard_link(&file, self.volume.join(kept)).map_err(failed("keep", &file))?;
         }
         Ok(())
+    }
+
+    fn install(&mut self, path: &PathBuf, contents: &str) -> Result<(), Error> {
+        let top = self.target("".as_ref());
+        let Permissions { owner, mode } =
+            Permissions::of(&fs::symlink_metadata(&top).map_err(failed("read", &top))?);
+        let draft = self.volume.join(OWN_DIRECTORY).join("delivering");
+        let target = self.target(path);
+        let source = join(&self.artifact.join(&self.place), path);
+        remove(&draft)?;
+        let created = match contents {
+            DIRECTORY => fs::create_dir(&draft),
+            _ if contents.starts_with(LINK) => {
+                fs::read_link(&source).and_then(|it| symlink(it, &draft))
+            }
+            _ => fs::copy(&source, &draft).map(drop),
+        };
+        let private = self.private.get(&join(self.place.as_ref(), path)).filter(|_| target != top);
+        let (user, group) = private.map_or(owner, |it| it.owner);
+        created
+            .and_then(|()| lchown(&draft, Some(user), Some(group)))
+            .map_err(failed("copy", &source))?;
+        let is_executable = contents == DIRECTORY || contents.ends_with(EXECUTABLE);
+        // A single file keeps the mode that it began with, since a program may insist on it.
+        let base = if target == top && !top.is_dir() { mode & 0o666 } else { 0o644 };
+        let base = private.map_or(base, |it| it.mode & 0o666);
+        if !contents.starts_with(LINK) {
+            set_mode(&draft, base | if is_executable { (base & 0o444) >> 2 } else { 0 })?;
+        }
+        if contents == DIRECTORY || self.is_directory(path)? {
+            remove(&target)?;
+        }
+        fs::rename(&draft, &target).map_err(failed("write", &target))
+    }
+
+    fn write_record(&mut self, record: &Record<PathBuf>) -> Result<(), Error> {
+        let path = self.record_path();
+        let draft = path.with_extension("new");
+        let write = || -> io::Result<()> {
+            let mut file = File::create(&draft)?;
+            file.write_all(&serde_json::to_vec(record)?)?;
+            file.sync_all()?;
+            fs::rename(&draft, &path)
+        };
+        write().map_err(failed("write", &path))
+    }
+}
+
+impl Files {
+    fn target(&self, path: &Path) -> PathBuf {
+        join(&self.volume.join(&self.place), path)
+    }
+
+    fn shipped(&self) -> Result<Listing<PathBuf>, Error> {
+        let source = self.artifact.join(&self.place);
+        let mut shipped = Listing::new();
+        for path in self.walk(&source)? {
+            let contents = describe(&join(&source, &path))?;
+            shipped.extend(contents.map(|it| (path, it)));
+        }
+        Ok(shipped)
     }
 
     /// Returns the paths at and below `top`, without the nested places.
@@ -317,7 +263,7 @@ impl Delivery {
     }
 
     /// Without a valid record every file counts as a service's, which loses nothing.
-    fn read_record(&self) -> Result<Record, Error> {
+    fn read_record(&self) -> Result<Record<PathBuf>, Error> {
         let path = self.record_path();
         match fs::read(&path) {
             Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
@@ -325,28 +271,11 @@ impl Delivery {
             Err(error) => Err(failed("read", &path)(error)),
         }
     }
-
-    fn write_record(&self) -> Result<(), Error> {
-        let path = self.record_path();
-        let draft = path.with_extension("new");
-        let write = || -> io::Result<()> {
-            let mut file = File::create(&draft)?;
-            file.write_all(&serde_json::to_vec(&self.record)?)?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)
-        };
-        write().map_err(failed("write", &path))
-    }
 }
 
 /// Joining an empty path would add a slash, which a file cannot have.
 fn join(top: &Path, path: &Path) -> PathBuf {
     top.components().chain(path.components()).collect()
-}
-
-/// Compares contents. Images often change the modes of what they mount.
-fn is_same(one: Option<&String>, other: Option<&String>) -> bool {
-    one.map(|it| it.trim_end_matches(EXECUTABLE)) == other.map(|it| it.trim_end_matches(EXECUTABLE))
 }
 
 fn lookup(path: &Path) -> Result<Option<Metadata>, Error> {
@@ -373,15 +302,6 @@ fn describe(path: &Path) -> Result<Option<String>, Error> {
         Ok(format!("{:.32}{kind}", hasher.finalize().to_hex().as_str()))
     };
     describe().map(Some).map_err(failed("read", path))
-}
-
-fn is_empty(path: &Path) -> Result<bool, Error> {
-    match lookup(path)? {
-        Some(found) if found.is_dir() => {
-            Ok(fs::read_dir(path).map_err(failed("read", path))?.next().is_none())
-        }
-        found => Ok(found.is_none_or(|it| it.is_file() && it.len() == 0)),
-    }
 }
 
 /// Removes a file, a link or an empty directory, if there is one.

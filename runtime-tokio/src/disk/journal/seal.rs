@@ -19,6 +19,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_cluster::cluster::Seal;
+use quorate_cluster::journal::Found;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -64,18 +65,6 @@ impl Contents {
         let contents = intact.and_then(|(_, rest)| postcard::from_bytes(rest).ok());
         contents.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "wrong checksum"))
     }
-}
-
-/// The result of reading a seal file.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Found {
-    pub(crate) seal: Seal,
-    /// A position that the journal must reach.
-    pub(crate) next: u64,
-    /// Whether this is the file that the node last wrote, and not a copy.
-    pub(crate) is_original: bool,
-    /// Whether it is a copy that the operator trusts.
-    pub(crate) is_accepted: bool,
 }
 
 #[derive(Debug)]

@@ -1,11 +1,7 @@
-//! Tracks whether a node's journal is up to date, and handles one that cannot be read.
+//! The files with which [`quorate_cluster::journal`] tracks whether a node's journal is up to date.
 //!
-//! A member's seal shows whether its journal has lost records. A journal that cannot be opened is
-//! quarantined, and replaced by its usable records. The state machine then repairs it from its peers.
-//!
-//! Without a seal, a corrupt or missing journal is equivalent to a rolled-back one: the node does
-//! not know what it has promised. It starts with an empty journal and is suspended, as
-//! [`data_dir`](super) describes. The stores do not depend on the journal, and keep running.
+//! A node that cannot trust its journal is suspended, as [`data_dir`](super) describes. The stores do
+//! not depend on the journal, and keep running.
 
 use std::fs;
 use std::io;
@@ -15,11 +11,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_cluster::cluster::{Record, Seal};
+use quorate_cluster::journal::{self, DistrustReason, End, Fault, Files, Finding, Found, Salvage};
 use tracing::warn;
 
 use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, exists, io_at, remove_durably, replace};
 use crate::disk::files;
-use crate::disk::journal::{Directory, Found, Journal, Monitor, SealFile, salvage};
+use crate::disk::journal::{Directory, Journal, Monitor, SealFile, salvage};
 use crate::disk::snapshot_files::SnapshotFiles;
 use crate::disk::storage::{Storage, StorageError};
 
@@ -36,17 +33,6 @@ const LOST: &[u8] = b"lost";
 const COPY_NOTE: &[u8] = b"the journal may be an old copy; see quorate doctor\n";
 const ROLLBACK_NOTE: &[u8] = b"the disk may have been rolled back; see quorate doctor\n";
 const LOST_NOTE: &[u8] = b"the journal was damaged, or gone; see quorate doctor\n";
-
-/// Why the journal is not trusted, from the least to the most serious.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum DistrustReason {
-    /// The journal was unreadable or missing. This implies nothing about the rest of the directory.
-    Lost,
-    /// The whole directory may be old, but the seal is the original file.
-    Rollback,
-    /// The whole directory may be a copy of one that is still in use.
-    Copy,
-}
 
 /// Whether the journal may be missing votes or entries that the node acknowledged. The flag is
 /// stored in a marker file, so it survives restarts. The node also sets it if it detects a rollback
@@ -107,10 +93,7 @@ impl OldJournal {
 
     /// Returns whether the directory is known not to be a copy of another.
     pub(crate) fn is_original(&self) -> bool {
-        match self.note {
-            Some(reason) => reason != DistrustReason::Copy,
-            None => self.has_original_seal(),
-        }
+        DistrustReason::is_original(self.note, self.has_original_seal())
     }
 
     fn has_original_seal(&self) -> bool {
@@ -119,8 +102,7 @@ impl OldJournal {
 
     /// Records that the journal may be an old copy.
     pub(crate) fn note(&mut self) -> Result<(), DataDirError> {
-        let is_original = self.has_original_seal();
-        self.note_as(if is_original { DistrustReason::Rollback } else { DistrustReason::Copy })
+        self.note_as(DistrustReason::of_old_directory(self.has_original_seal()))
     }
 
     fn note_as(&mut self, note: DistrustReason) -> Result<(), DataDirError> {
@@ -146,136 +128,153 @@ impl OldJournal {
     /// Opens the journal of the directory at `path`. The record log notes that a journal exists, so
     /// that a missing one is detected.
     pub(crate) fn open(&mut self, path: &Path, log: &Storage) -> Result<Journal, DataDirError> {
+        let (seal_file, mut found) = SealFile::open(path.join(SEAL_FILE));
         let dir = path.join(JOURNAL_DIR);
+        let mut files = JournalFiles { old: self, log, dir, seal_file, aside: PathBuf::new() };
+        let mut journal = journal::open(&mut files, &mut found)?;
         let marker = path.join(STARTED_FILE);
-        let seal_path = path.join(SEAL_FILE);
-        let (mut seal_file, mut found) = SealFile::open(seal_path.clone());
-        // A copy of the seal agrees with a copy of the journal, however old both are.
-        if !found.is_original && !found.is_accepted && found.seal.has_other_copies() {
-            warn!(file = %seal_path.display(), "the journal's seal is a copy, so the journal may be old");
-            self.note_as(DistrustReason::Lost)?;
-        }
-        let mut store =
-            |next, seal| seal_file.write(next, seal).map_err(|error| io_at(&seal_path, error));
-        let mut journal = match Journal::open(&dir) {
-            Ok(journal) => check_end(journal, &mut found, &mut store)?,
-            Err(error) if is_repairable(&error, &found.seal) => {
-                warn!(journal = %dir.display(), cause = %cause(&error), "the journal is damaged");
-                replace_damaged(&dir, &mut found, &mut store)?
-            }
-            Err(StorageError::Journal { file, offset, position }) => {
-                // Record the loss first: whatever happens next, this node has lost its consensus
-                // state.
-                self.note_as(DistrustReason::Lost)?;
-                let quarantine_path = quarantine(&dir).map_err(|error| io_at(&dir, error))?;
-                warn!(
-                    file, offset, position, aside = %quarantine_path.display(),
-                    "the journal is corrupt and was quarantined: this node has lost its consensus state"
-                );
-                log.set_meta(JOURNAL_DIR, LOST)?;
-                Journal::open(&dir)?
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let is_noted = log.meta(JOURNAL_DIR)?.is_some_and(|value| value == BEGUN);
-        let is_marked = exists(&marker)?;
-        match journal.segments() > 0 {
-            false if (is_noted || is_marked) && !found.seal.is_member() => {
-                self.note_as(DistrustReason::Lost)?;
-                warn!(
-                    journal = %dir.display(),
-                    "the journal is missing: this node has lost its consensus state"
-                );
-                log.set_meta(JOURNAL_DIR, LOST)?;
-            }
-            true if !is_noted => log.set_meta(JOURNAL_DIR, BEGUN)?,
-            _ => {}
-        }
-        if is_marked {
+        if exists(&marker)? {
             remove_durably(&marker)?;
         }
         if journal.segments() == 0 {
             journal.mark_next_append(marker);
         }
-        let monitor = Arc::new(Monitor::new(dir, seal_file));
+        let monitor = Arc::new(Monitor::new(files.dir, files.seal_file));
         journal.set_monitor(Arc::clone(&monitor));
         self.sealed = Some((found, monitor));
         Ok(journal)
     }
 }
 
-/// Makes a seal durable, with the journal's length.
-type StoreSeal<'a> = &'a mut dyn FnMut(u64, Seal) -> Result<(), DataDirError>;
-
-/// Compares the end of a readable journal with its seal, and notes the result in the seal.
-fn check_end(
-    mut journal: Journal,
-    found: &mut Found,
-    store: StoreSeal<'_>,
-) -> Result<Journal, DataDirError> {
-    let before = found.seal;
-    if before.is_member() && journal.next_position() < found.next {
-        let (records, acknowledged) = (journal.next_position(), found.next);
-        warn!(records, acknowledged, "the journal has lost its end");
-        found.seal = before.after_damage();
-    } else if journal.has_ragged_end() {
-        found.seal = before.after_torn_tail();
-    }
-    if journal.segments() == 0 && before.is_member() {
-        journal.begin_at(found.next.max(journal.next_position()));
-    }
-    if found.seal != before {
-        store(journal.next_position(), found.seal)?;
-    }
-    Ok(journal)
+struct JournalFiles<'a> {
+    old: &'a mut OldJournal,
+    log: &'a Storage,
+    dir: PathBuf,
+    seal_file: SealFile,
+    /// Where the journal was quarantined, if it was.
+    aside: PathBuf,
 }
 
-/// Returns whether `error` means that the journal is damaged, and a replacement is better than none.
-fn is_repairable(error: &StorageError, seal: &Seal) -> bool {
-    use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
-    use nix::errno::Errno;
-    match error {
-        StorageError::Journal { .. } => seal.is_member(),
-        // The only copy stays where it is, in case it becomes readable again.
-        StorageError::Io(error) if seal.has_other_copies() => {
-            let errno = error.raw_os_error().map(Errno::from_raw);
-            matches!(error.kind(), IsADirectory | NotADirectory | NotFound | PermissionDenied)
-                || matches!(errno, Some(Errno::EIO | Errno::EBADMSG))
+impl JournalFiles<'_> {
+    fn is_begun(&self) -> Result<bool, DataDirError> {
+        Ok(self.log.meta(JOURNAL_DIR)?.is_some_and(|value| value == BEGUN))
+    }
+}
+
+impl Files for JournalFiles<'_> {
+    type Journal = Journal;
+    type Error = DataDirError;
+
+    fn open(&mut self) -> Result<Journal, DataDirError> {
+        Ok(Journal::open(&self.dir)?)
+    }
+
+    fn fault(error: &DataDirError) -> Option<Fault> {
+        use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
+        use nix::errno::Errno;
+        match error {
+            DataDirError::Storage(StorageError::Journal { .. }) => Some(Fault::Corrupt),
+            DataDirError::Storage(StorageError::Io(error)) => {
+                let errno = error.raw_os_error().map(Errno::from_raw);
+                let is_damage = matches!(
+                    error.kind(),
+                    IsADirectory | NotADirectory | NotFound | PermissionDenied
+                ) || matches!(errno, Some(Errno::EIO | Errno::EBADMSG));
+                is_damage.then_some(Fault::Inaccessible)
+            }
+            _ => None,
         }
-        _ => false,
+    }
+
+    fn end(journal: &Journal) -> End {
+        End {
+            next: journal.next_position(),
+            is_ragged: journal.has_ragged_end(),
+            has_segments: journal.segments() > 0,
+        }
+    }
+
+    fn salvage(&mut self, sealed: u64) -> Salvage {
+        let begins =
+            |record: &Bytes| postcard::from_bytes(record).is_ok_and(|it: Record| it.begins());
+        Salvage::of(salvage(&Directory::new(&self.dir), sealed), begins)
+    }
+
+    fn quarantine(&mut self) -> Result<(), DataDirError> {
+        self.aside = quarantine(&self.dir).map_err(|error| io_at(&self.dir, error))?;
+        Ok(())
+    }
+
+    fn begin(
+        &mut self,
+        journal: &mut Journal,
+        first: u64,
+        records: Vec<Bytes>,
+    ) -> Result<(), DataDirError> {
+        journal.begin_at(first);
+        if !records.is_empty() {
+            journal.append(&(first..).zip(records).collect::<Vec<_>>())?;
+            SnapshotFiles::new(Some(self.dir.clone())).link_from(&self.aside);
+        }
+        Ok(())
+    }
+
+    fn store_seal(&mut self, next: u64, seal: Seal) -> Result<(), DataDirError> {
+        let written = self.seal_file.write(next, seal);
+        written.map_err(|error| io_at(&self.dir.with_file_name(SEAL_FILE), error))
+    }
+
+    fn distrust(&mut self) -> Result<(), DataDirError> {
+        self.old.note_as(DistrustReason::Lost)
+    }
+
+    fn is_expected(&mut self) -> Result<bool, DataDirError> {
+        Ok(self.is_begun()? || exists(&self.dir.with_file_name(STARTED_FILE))?)
+    }
+
+    fn set_expected(&mut self, is_expected: bool) -> Result<(), DataDirError> {
+        if is_expected && self.is_begun()? {
+            return Ok(());
+        }
+        Ok(self.log.set_meta(JOURNAL_DIR, if is_expected { BEGUN } else { LOST })?)
+    }
+
+    fn report(&mut self, finding: Finding<'_, DataDirError>) {
+        let journal = self.dir.display();
+        let aside = self.aside.display();
+        match finding {
+            Finding::CopiedSeal => {
+                let file = self.dir.with_file_name(SEAL_FILE);
+                warn!(file = %file.display(), "the journal's seal is a copy, so the journal may be old");
+            }
+            Finding::LostEnd { records, acknowledged } => {
+                warn!(records, acknowledged, "the journal has lost its end");
+            }
+            Finding::Damaged(error) => {
+                warn!(%journal, cause = %cause(error), "the journal is damaged");
+            }
+            Finding::Salvaged(usable_records) => {
+                warn!(%aside, usable_records, "quarantined the damaged journal");
+            }
+            Finding::Discarded(error) => warn!(
+                cause = %cause(error), %aside,
+                "the journal is corrupt and was quarantined: this node has lost its consensus state"
+            ),
+            Finding::Missing => {
+                warn!(%journal, "the journal is missing: this node has lost its consensus state");
+            }
+        }
     }
 }
 
 /// Describes damage without the error's own advice, which is for a journal without a seal.
-fn cause(error: &StorageError) -> String {
+fn cause(error: &DataDirError) -> String {
     match error {
-        StorageError::Journal { file, offset, .. } => format!("{file} at offset {offset}"),
+        DataDirError::Storage(StorageError::Journal { file, offset, .. }) => {
+            format!("{file} at offset {offset}")
+        }
         other => other.to_string(),
     }
-}
-
-/// Quarantines the journal in `dir`, and starts a new one with its usable records.
-fn replace_damaged(
-    dir: &Path,
-    found: &mut Found,
-    store: StoreSeal<'_>,
-) -> Result<Journal, DataDirError> {
-    let begins = |record: &Bytes| postcard::from_bytes(record).is_ok_and(|it: Record| it.begins());
-    let salvaged = salvage(&Directory::new(dir), found.next, begins);
-    let seal = if salvaged.is_beyond_seal { found.seal.after_power_loss() } else { found.seal };
-    found.seal = seal.after_damage();
-    // Record the loss first, since the new journal does not show it.
-    store(found.next, found.seal)?;
-    let quarantine_path = quarantine(dir).map_err(|error| io_at(dir, error))?;
-    let mut journal = Journal::open(dir)?;
-    journal.begin_at(found.next);
-    let records: Vec<(u64, Bytes)> = (found.next..).zip(salvaged.records).collect();
-    journal.append(&records)?;
-    if !records.is_empty() {
-        SnapshotFiles::new(Some(dir.to_owned())).link_from(&quarantine_path);
-    }
-    warn!(aside = %quarantine_path.display(), usable_records = records.len(), "quarantined the damaged journal");
-    Ok(journal)
 }
 
 /// Quarantines the journal in `dir` by renaming it, and returns the new path. Picks an unused name,

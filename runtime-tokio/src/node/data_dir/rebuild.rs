@@ -1,16 +1,12 @@
-//! Rebuilds the damaged log of a store that other nodes have too.
-//!
-//! The new log has every record that is still intact, so that a write which has reached no peer
-//! survives damage elsewhere in the file. It also has a placeholder for what is lost. The state
-//! machine treats that like any corrupt record: it fetches what is missing, and writes nothing until
-//! every member has confirmed its chain.
+//! Rebuilds the damaged log of a store that other nodes have too, from the records that
+//! [`quorate_node::rebuild`] selects.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_machine::WallTime;
+use quorate_node::rebuild::Builder;
 use quorate_node::{Body, Record, StoreRecord};
 use tracing::warn;
 
@@ -109,93 +105,31 @@ pub(crate) fn rebuild_with(
     packs: bool,
     retire: impl FnOnce(&Path) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
-    let log = Replacement::begin(dir, packs)?;
-    let mut builder = Builder { log, sources, stage: Stage::Unidentified, next: 0 };
-    storage::salvage(dir, &mut |position, record| builder.add(position, record));
-    builder.finish();
-    builder.log.install(builder.next, retire)
+    let mut log = Replacement::begin(dir, packs)?;
+    let mut builder = Builder::new(sources.founding, sources.may_be_pruned);
+    storage::salvage(dir, &mut |position, record| {
+        if let Some(inserted) = builder.add(position, || decode(record.clone())) {
+            insert(&mut log, inserted);
+            log.push(position, record);
+        }
+    });
+    let (last, next) = builder.finish(sources.reached, &sources.contacts);
+    insert(&mut log, last);
+    log.install(next, retire)
 }
 
-/// What the new log has so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Unidentified,
-    /// The record that identifies the store.
-    Identified,
-    /// Also the placeholder. It must precede the first loss, because the machine deletes what looks
-    /// obsolete in a log that it takes for whole.
-    Marked,
-    /// Nothing, because the checkpoint on which the records rest is lost.
-    Abandoned,
+fn decode(record: Bytes) -> Option<Body> {
+    match NodeCodec.decode_record(Lane::Store, record) {
+        Ok(Record::Store(record)) => Some(record.body),
+        _ => None,
+    }
 }
 
-struct Builder<'a> {
-    log: Replacement,
-    sources: &'a Sources,
-    stage: Stage,
-    next: u64,
-}
-
-impl Builder<'_> {
-    fn add(&mut self, position: u64, record: Bytes) {
-        if self.stage == Stage::Unidentified {
-            let Ok(Record::Store(StoreRecord { body, .. })) =
-                NodeCodec.decode_record(Lane::Store, record.clone())
-            else {
-                return;
-            };
-            match body {
-                Body::Founding { founding, .. } if founding == self.sources.founding => {}
-                Body::Rest(rest) if rest.founding == self.sources.founding => {}
-                Body::Entry(_) if !self.sources.may_be_pruned && position > 0 => self.identify(),
-                Body::Entry(_) | Body::Lasting(_) => self.stage = Stage::Abandoned,
-                // These belong to the empty store that the node had before it joined.
-                _ => return,
-            }
-            if self.stage == Stage::Unidentified {
-                (self.stage, self.next) = (Stage::Identified, position);
-            }
-        }
-        if self.stage == Stage::Abandoned {
-            return;
-        }
-        if position > self.next {
-            self.mark();
-        }
-        self.log.push(position, record);
-        self.next = position + 1;
-    }
-
-    fn identify(&mut self) {
-        self.write(Body::Founding { founding: self.sources.founding, contacts: Vec::new() });
-        self.stage = Stage::Identified;
-    }
-
-    fn mark(&mut self) {
-        if self.stage == Stage::Identified {
-            self.write(Body::Damaged);
-            self.stage = Stage::Marked;
-        }
-    }
-
-    fn finish(&mut self) {
-        if matches!(self.stage, Stage::Unidentified | Stage::Abandoned) {
-            self.identify();
-        }
-        self.mark();
-        self.next = self.next.max(self.sources.reached);
-        for contact in self.sources.contacts.clone() {
-            self.write(Body::Contact(contact));
-        }
-        // The last record is never deleted, so it must not be the placeholder. This one does nothing.
-        self.write(Body::Released);
-    }
-
-    fn write(&mut self, body: Body) {
-        let record = StoreRecord { position: self.next, wall: WallTime::ZERO, body };
+fn insert(log: &mut Replacement, records: Vec<StoreRecord>) {
+    for record in records {
+        let position = record.position;
         let mut bytes = Vec::new();
         NodeCodec.encode_record(&Record::Store(record), &mut bytes);
-        self.log.push(self.next, bytes.into());
-        self.next += 1;
+        log.push(position, bytes.into());
     }
 }

@@ -10,10 +10,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use quorate_node::data_dir::{HomeOpening, Inheritance, Instance, Role};
+
 use super::sources::Sources;
 use super::{
-    DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, Unlocked, exists,
-    instance, io_at, remove_durably, replace,
+    DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Unlocked, exists, instance, io_at,
+    remove_durably, replace,
 };
 use crate::disk::storage::{FILE_NAME, StorageError};
 use crate::disk::{damage, files};
@@ -38,31 +40,39 @@ pub(super) fn inherit_suspicion(
     path: &Path,
     keys: &Unlocked,
 ) -> Result<(), DataDirError> {
-    if !is_unmarked_copy(home)? {
+    if home_instance(home)? != Instance::Other {
         return Ok(());
     }
-    match DataDir::open_existing(home, Role::Main, keys.clone()) {
-        // Opening the node's directory has marked every store as suspect.
-        Ok(_) => Ok(()),
-        // Another process is rewriting the node's `instance` file, or is about to mark the stores.
-        Err(locked @ DataDirError::Storage(StorageError::Locked { .. })) => {
-            if is_unmarked_copy(home)? { Err(locked) } else { Ok(()) }
+    let opened = DataDir::open_existing(home, Role::Main, keys.clone()).map(drop);
+    let opening = match &opened {
+        Ok(()) => HomeOpening::Opened,
+        Err(DataDirError::Storage(StorageError::Locked { .. })) => {
+            HomeOpening::Locked(home_instance(home)?)
         }
-        Err(_) => remove_durably(&path.join(INSTANCE_FILE)),
+        Err(_) => HomeOpening::Failed,
+    };
+    match opening.inheritance() {
+        Inheritance::Proceed => Ok(()),
+        Inheritance::DistrustStore => remove_durably(&path.join(INSTANCE_FILE)),
+        Inheritance::Refuse => opened,
     }
 }
 
-/// Returns whether the data directory `home` is a copy whose secondary stores have not been marked
-/// as suspect yet.
-fn is_unmarked_copy(home: &Path) -> Result<bool, DataDirError> {
-    Ok(!exists(&home.join(FILE_NAME))? || instance(home)? == Instance::Other)
+fn home_instance(home: &Path) -> Result<Instance, DataDirError> {
+    if exists(&home.join(FILE_NAME))? { instance(home) } else { Ok(Instance::Other) }
 }
 
 /// Makes every secondary store below `home` suspect when it is next opened, except those in the directories `open`.
 pub(crate) fn mark_restored(home: &Path, open: &[&Path]) -> Result<(), DataDirError> {
-    if !is_restored(home)? {
-        replace(&home.join(RESTORED_FILE), RESTORED_NOTE)?;
-    }
+    note_restored(home)?;
+    distrust_stores(home, open)
+}
+
+pub(super) fn note_restored(home: &Path) -> Result<(), DataDirError> {
+    if is_restored(home)? { Ok(()) } else { replace(&home.join(RESTORED_FILE), RESTORED_NOTE) }
+}
+
+pub(super) fn distrust_stores(home: &Path, open: &[&Path]) -> Result<(), DataDirError> {
     let dir = home.join(STORES_DIR);
     let entries = match fs::read_dir(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

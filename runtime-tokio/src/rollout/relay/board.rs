@@ -4,10 +4,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_machine::Time;
 use quorate_quorum::nostr::PublicKey;
+use quorate_quorum::relay_view::{Disagreement, QueryResponse, Seen, View};
 use serde::Serialize;
 
 use super::conversation::RelayStats;
-use super::view::{Disagreement, QueryResponse, Seen, View};
 
 /// The status of one Nostr relay.
 #[derive(Clone, Debug, Serialize)]

@@ -13,7 +13,7 @@
 //!
 //! **Trust.** Every requested event goes to the state machine, whether its signature is valid or
 //! not. The signatures of votes are checked here only to identify a relay that serves forgeries
-//! ([`super::view`]).
+//! ([`quorate_quorum::relay_view`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use bytes::Bytes;
 use quorate_machine::Time;
 use quorate_machine::sorted::SortedMap;
 use quorate_quorum::nostr::{Event, EventId, MAX_EVENT_BYTES, PublicKey, SecretKey, Verify};
+use quorate_quorum::relay_view::{MAX_SHOWN, QueryResponse, Seen};
 use quorate_quorum::{report, signal};
 
 use super::Outcome;
 use super::frames::{self, RelayMessage};
 use super::refused::{Reason, RejectionCounts};
-use super::view::{MAX_SHOWN, QueryResponse, Seen};
 use auth::{Auth, Demand};
 use pages::Pages;
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use quorate_machine::Time;
 use quorate_machine::sorted::{SortedMap, SortedSet};
+use quorate_mesh::dial::backoff_ms;
 use quorate_quorum::nostr::{Event, PublicKey};
 use rustls::ClientConfig;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -28,7 +29,6 @@ use super::socket::{self, Address, Received, Socket, SocketError};
 use super::{Disagreement, Incoming, Outcome};
 use crate::host::random::random_u64;
 use crate::host::wall;
-use crate::net::dial::backoff_ms;
 
 /// Bounds on the reconnect delay, in milliseconds. It doubles after each failed or short-lived
 /// connection.

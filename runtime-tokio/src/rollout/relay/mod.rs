@@ -28,7 +28,6 @@ mod frames;
 mod link;
 mod refused;
 mod socket;
-mod view;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +42,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 pub use board::RelayStatus;
-pub use view::{Disagreement, Fault};
+#[doc(inline)]
+pub use quorate_quorum::relay_view::{Disagreement, Fault};
 
 use super::roots::{self, RootsError};
 use crate::host::wall;

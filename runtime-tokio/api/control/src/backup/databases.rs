@@ -113,23 +113,10 @@ pub(super) async fn from_any_replica(
     (app, name): (&Name, &Name),
     replies: &Replies,
 ) -> Result<Result<Option<Baseline>, String>, Failure> {
-    let me = hosted.node.id();
-    let synced = view.synced(app, name);
-    let mut nodes: Vec<NodeId> = match synced {
-        Some(synced) => synced.members.iter().map(|id| id.0).collect(),
-        None => view.table(app).iter().map(|id| id.0).collect(),
-    };
-    let migrated = Replicas::of(view, app, name).may_be_migrated_on().filter(|it| view.is_up(*it));
-    // Only the primary of volumes can first sync what its program has written.
-    let mounts = |node: &NodeId| {
-        view.copies(app, name).any(|(of, it)| {
-            of == *node && it.volume.as_ref().is_some_and(|it| it.used_bytes.is_some())
-        })
-    };
-    let migrated = nodes.iter().copied().find(mounts).or(migrated);
-    nodes.sort_by_key(|node| (Some(*node) != migrated, *node != me, !view.is_up(*node)));
+    let replicas = Replicas::of(view, app, name);
+    let nodes = replicas.backup_sources(hosted.node.id());
     let mut reasons = Vec::new();
-    for round in 0..if synced.is_some() { ROUNDS.0 } else { 1 } {
+    for round in 0..if replicas.primary().is_some() { ROUNDS.0 } else { 1 } {
         if round > 0 {
             tokio::time::sleep(ROUNDS.1).await;
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_core::node::fence::{Declared, Trust};
 use quorate_core::node::secondary::Recovery;
 use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log, trust_replicas};
 
@@ -23,36 +24,41 @@ pub(crate) async fn trust_disk(hosted: &Hosted) -> Result<Vec<String>, Failure> 
 }
 
 async fn trust(store: Store) -> Result<bool, Failure> {
-    if store.declared.is_some() && !may_be_trusted(&store).await? {
-        return Ok(false);
-    }
     let Hosted { node, data, .. } = &store.hosted;
-    if store.declared.is_some() && !node.was_suspect() {
-        // The store may be querying its peers for its own latest entry, which must not be
-        // interrupted.
-        return Ok(true);
+    let declared = match store.declared {
+        None => Declared::Addressed,
+        Some(_) => {
+            let recovery = recovery(&store).await?;
+            Declared::Secondary { was_suspect: node.was_suspect(), recovery }
+        }
+    };
+    let Some(steps) = declared.trust_steps() else { return Ok(false) };
+    let failed = |error| data_dir_failure(&error);
+    for step in steps {
+        match step {
+            Trust::Replicas => trust_replicas(data).map_err(failed)?,
+            Trust::Node => node.trust_disk().await?,
+            Trust::Log => trust_log(data).map_err(failed)?,
+            Trust::Journal => trust_journal(data).map_err(failed)?,
+        }
     }
-    // The replicas open as soon as the node takes part in its cluster.
-    trust_replicas(data).map_err(|error| data_dir_failure(&error))?;
-    node.trust_disk().await?;
-    trust_log(data).and_then(|()| trust_journal(data)).map_err(|error| data_dir_failure(&error))?;
     Ok(true)
 }
 
-async fn may_be_trusted(store: &Store) -> Result<bool, Failure> {
+/// Returns the progress of a store that is under the write fence, after a last sync.
+async fn recovery(store: &Store) -> Result<Option<Recovery>, Failure> {
     let node = &store.hosted.node;
     let status = node.quick_status().await?;
     if !status.suspect || status.node.writable {
-        return Ok(true);
+        return Ok(None);
     }
     if store.hosted.running {
         node.sync(None, CATCH_UP_TIMEOUT).await?;
     }
     let (peers, _) = node.peers().await?;
-    let recovery = Recovery {
+    Ok(Some(Recovery {
         entries: node.quick_status().await?.node.held,
         is_shared: !store.other_members().await?.is_empty(),
         is_receiving: peers.iter().any(|peer| peer.open && !peer.abreast),
-    };
-    Ok(recovery.may_be_trusted())
+    }))
 }

@@ -17,6 +17,7 @@ use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_core::registry::kv::{CHOSEN_LEASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, RESERVED_PREFIX};
 use quorate_etcd::client::Responses;
 use quorate_etcd::proto::{DELETE, KeyValue, WatchResponse};
+use quorate_etcd_admin::import::{self, Progress};
 use quorate_runtime_tokio::host::secret;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -63,10 +64,7 @@ struct Importer {
     /// The changes to write next. `None` is a deletion.
     batch: BTreeMap<Bytes, Option<KeyValue>>,
     batch_bytes: usize,
-    /// The etcd revision up to which everything has been read.
-    revision: i64,
-    /// The registry's revision when the import began. etcd's must stay below it.
-    ceiling: u64,
+    progress: Progress,
     changes: u64,
 }
 
@@ -80,20 +78,10 @@ pub(in crate::cli) async fn run(
     let revision = source.revision().await?;
     source.check_whole().await?;
     let id = secret().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-    let ceiling = prepare(&mut node, id, revision.cast_unsigned(), replace).await?;
+    let progress = prepare(&mut node, id, revision, replace).await?;
     let (leases, listed_at, batch, batch_bytes, changes) = Default::default();
-    let mut importer = Importer {
-        id,
-        source,
-        node,
-        leases,
-        listed_at,
-        batch,
-        batch_bytes,
-        revision,
-        ceiling,
-        changes,
-    };
+    let mut importer =
+        Importer { id, source, node, leases, listed_at, batch, batch_bytes, progress, changes };
     let copied = async {
         importer.copy().await?;
         mark(&mut importer.node, id, ImportStep::Copied).await?;
@@ -113,15 +101,16 @@ async fn mark(node: &mut NodeConnection, import: u64, step: ImportStep) -> Resul
     node.ask(Ask::MarkImport { import, step }, TIMEOUT).await.map(drop)
 }
 
-/// Creates the cluster, or checks that the existing one can take the keys, and marks it. Returns its revision.
+/// Creates the cluster, or checks that the existing one can take the keys, and marks it.
 async fn prepare(
     node: &mut NodeConnection,
     id: u64,
-    revision: u64,
+    revision: i64,
     replace: bool,
-) -> Result<u64, Failure> {
+) -> Result<Progress, Failure> {
     if matches!(node.ask(Ask::Status, TIMEOUT).await?, Answer::Standing(it) if it.cluster.is_none())
     {
+        let revision = revision.cast_unsigned();
         node.ask(Ask::InitAbove { revision, import: Some(id) }, TIMEOUT).await?;
     }
     let count = Ask::Range {
@@ -131,12 +120,7 @@ async fn prepare(
     let Answer::Range { revision: own, count, .. } = node.ask(count, TIMEOUT).await? else {
         return Err(Failure::failed("the node did not count its keys"));
     };
-    // etcd's revision keeps rising during the import.
-    if own < revision.saturating_add(1 << 32) {
-        let message = "this cluster's revisions are too low to continue above etcd's: import on a node that is in no \
-                       cluster, or restore this cluster from a backup, which raises them";
-        return Err(Failure::refused(message));
-    }
+    let progress = Progress::begin(revision, own).map_err(explain)?;
     if count > 0 && !replace {
         let message =
             format!("the registry already has {count} keys: `--replace` deletes them first");
@@ -148,7 +132,23 @@ async fn prepare(
         node.ask(Ask::DeleteRange { keys, previous: false, fence: None }, TIMEOUT).await?;
         node.ask(Ask::RevokeChosen, TIMEOUT).await?;
     }
-    Ok(own)
+    Ok(progress)
+}
+
+fn explain(error: import::Error) -> Failure {
+    match error {
+        import::Error::RevisionsTooLow => Failure::refused(
+            "this cluster's revisions are too low to continue above etcd's: import on a node that is in no \
+             cluster, or restore this cluster from a backup, which raises them",
+        ),
+        import::Error::Overtaken => {
+            Failure::refused("etcd's revisions have overtaken this cluster's")
+        }
+        import::Error::Gap(revision) => Failure::new(
+            Code::Stale,
+            format!("etcd left revision {revision} out of its watch, because it was compacted"),
+        ),
+    }
 }
 
 fn check_size(KeyValue { key, value, .. }: &KeyValue) -> Result<(), Failure> {
@@ -177,8 +177,9 @@ fn lease_id(id: i64) -> Result<u64, Failure> {
 
 impl Importer {
     fn report(&mut self, event: &str, unit: &str, output: &mut Output) -> Result<(), Failure> {
-        let (count, revision, leases) =
-            (std::mem::take(&mut self.changes), self.revision, self.leases.len());
+        let count = std::mem::take(&mut self.changes);
+        let revision = self.progress.revision();
+        let leases = self.leases.len();
         let line = match output.is_json() {
             true => json!({ "event": event, unit: count, "leases": leases, "revision": revision })
                 .to_string(),
@@ -192,7 +193,7 @@ impl Importer {
     async fn copy(&mut self) -> Result<(), Failure> {
         let mut start = Some(Bytes::from_static(&[0]));
         while let Some(key) = start {
-            let page = self.source.page(key, self.revision).await?;
+            let page = self.source.page(key, self.progress.revision()).await?;
             start = page
                 .kvs
                 .last()
@@ -211,19 +212,20 @@ impl Importer {
         let failed = |error: std::io::Error| Failure::failed(error.to_string());
         let (mut interrupt, mut terminate) =
             (listen(Signal::SIGINT).map_err(failed)?, listen(Signal::SIGTERM).map_err(failed)?);
-        let mut last = if once { Some(self.source.revision().await?) } else { None };
-        if !once {
+        if once {
+            self.progress.stop_at(self.source.revision().await?);
+        } else {
             note("following etcd; stop its clients, then press Ctrl-C");
         }
         let mut watch: Option<Responses> = None;
-        while last.is_none_or(|last| self.revision < last) {
+        while !self.progress.has_caught_up() {
             let responses = match &mut watch {
                 Some(responses) => responses,
-                None => watch.insert(self.source.watch(self.revision + 1).await?),
+                None => watch.insert(self.source.watch(self.progress.watch_from()).await?),
             };
             tokio::select! {
-                _ = interrupt.recv() => last = Some(self.source.revision().await?),
-                _ = terminate.recv() => last = Some(self.source.revision().await?),
+                _ = interrupt.recv() => self.progress.stop_at(self.source.revision().await?),
+                _ = terminate.recv() => self.progress.stop_at(self.source.revision().await?),
                 response = timeout(TICK, responses.next()) => match response {
                     Ok(Ok(response)) => {
                         self.apply(response).await?;
@@ -266,19 +268,8 @@ impl Importer {
         for (kind, item) in
             response.events.into_iter().filter_map(|event| Some((event.kind, event.kv?)))
         {
-            // Each of etcd's revisions has an event, but some versions drop a compacted deletion.
-            if item.mod_revision > self.revision + 1 {
-                let message = format!(
-                    "etcd left revision {} out of its watch, because it was compacted",
-                    self.revision + 1
-                );
-                return Err(Failure::new(Code::Stale, message));
-            }
-            self.revision = item.mod_revision;
+            self.progress.on_event(item.mod_revision).map_err(explain)?;
             self.add(item.key.clone(), (kind != DELETE).then_some(item)).await?;
-        }
-        if self.revision.cast_unsigned() >= self.ceiling {
-            return Err(Failure::refused("etcd's revisions have overtaken this cluster's"));
         }
         Ok(())
     }

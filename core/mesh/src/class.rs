@@ -14,7 +14,7 @@
 //! position, however: if a refusal overtook the entry that explains it, the peer would read only
 //! the refusal.
 
-use quorate_mesh::mux;
+use crate::mux;
 
 /// The priority class of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,12 +1,20 @@
-//! The send queues of one link, which order its frames by [class](super::class) and split large ones.
+//! The send queues of one link, which order its frames by [class](crate::class) and split large ones.
 
-use std::collections::VecDeque;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quorate_mesh::mux;
 
-use super::class::Class;
-use super::frame::{HEADER_BYTES, append_fragment};
+use crate::class::Class;
+use crate::mux;
+
+/// Size of a frame's length prefix, in bytes.
+pub const HEADER_BYTES: usize = 4;
+
+/// Marks the length prefix of a fragment.
+pub const FRAGMENT: u32 = 1 << 31;
+/// Marks that of a frame's last fragment.
+pub const LAST_FRAGMENT: u32 = 3 << 30;
 
 /// Small frames are sent in rounds of about this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
@@ -25,21 +33,21 @@ const FRAME_COST_BYTES: usize = 64;
 
 /// A frame that waits to be sent.
 #[derive(Clone, Debug)]
-pub(crate) struct Outgoing {
-    pub(crate) class: Class,
-    pub(crate) is_urgent: bool,
-    pub(crate) frame: Bytes,
+pub struct Outgoing {
+    pub class: Class,
+    pub is_urgent: bool,
+    pub frame: Bytes,
 }
 
 impl Outgoing {
-    pub(crate) fn new(class: Class, frame: Bytes) -> Outgoing {
+    pub fn new(class: Class, frame: Bytes) -> Outgoing {
         Outgoing { class, is_urgent: false, frame }
     }
 }
 
 /// The send queues of one peer.
 #[derive(Debug, Default)]
-pub(crate) struct SendQueues {
+pub struct SendQueues {
     urgent: VecDeque<Bytes>,
     /// The queue of each [`mux::Class`].
     queues: [VecDeque<Bytes>; 3],
@@ -57,16 +65,16 @@ pub(crate) struct SendQueues {
 
 /// Describes one batch of frames taken from the queues.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct BatchInfo {
+pub struct BatchInfo {
     /// Total queue cost of the frames that end in the batch, in bytes.
-    pub(crate) cost: usize,
+    pub cost: usize,
     /// Length of the frames of each class. They are in that order.
-    pub(crate) bytes: [usize; 3],
+    pub bytes: [usize; 3],
 }
 
 impl BatchInfo {
     /// Splits `batch` into its non-empty parts, each with its class.
-    pub(crate) fn parts<'a>(
+    pub fn parts<'a>(
         &self,
         batch: &'a [u8],
     ) -> impl Iterator<Item = (mux::Class, &'a [u8])> + use<'a> {
@@ -83,16 +91,23 @@ impl BatchInfo {
     }
 }
 
-pub(crate) fn cost_bytes(frame: &Bytes) -> usize {
+pub fn cost_bytes(frame: &Bytes) -> usize {
     frame.len() + FRAME_COST_BYTES
 }
 
+/// Appends a fragment with a part of a frame's body.
+pub fn append_fragment(part: &[u8], is_last: bool, out: &mut Vec<u8>) {
+    let flags = if is_last { LAST_FRAGMENT } else { FRAGMENT };
+    out.extend_from_slice(&(part.len() as u32 | flags).to_le_bytes());
+    out.extend_from_slice(part);
+}
+
 impl SendQueues {
-    pub(crate) fn new(uses_fragments: bool) -> SendQueues {
+    pub fn new(uses_fragments: bool) -> SendQueues {
         SendQueues { uses_fragments, ..SendQueues::default() }
     }
 
-    pub(crate) fn push(&mut self, outgoing: Outgoing) {
+    pub fn push(&mut self, outgoing: Outgoing) {
         let is_in_order = outgoing.class == Class::InOrder;
         if !self.later.is_empty() || is_in_order && !self.is_empty() {
             self.later.push_back(outgoing);
@@ -104,7 +119,7 @@ impl SendQueues {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.is_drained() && self.later.is_empty()
     }
 
@@ -115,12 +130,12 @@ impl SendQueues {
     }
 
     /// Returns whether the last batch ended a round.
-    pub(crate) fn is_between_rounds(&self) -> bool {
+    pub fn is_between_rounds(&self) -> bool {
         self.round.is_empty()
     }
 
     /// Returns the number of queued frames in each class.
-    pub(crate) fn count(&self) -> [(mux::Class, usize); 3] {
+    pub fn count(&self) -> [(mux::Class, usize); 3] {
         let mut counts = mux::Class::ALL.map(|class| (class, self.queues[class as usize].len()));
         counts[0].1 += self.urgent.len();
         let later = self.later.iter().map(|it| it.class.into());
@@ -131,9 +146,9 @@ impl SendQueues {
     }
 
     /// Appends the frames of the next write to the empty `batch`, highest priority first.
-    pub(crate) fn gather(&mut self, batch: &mut Vec<u8>) -> BatchInfo {
+    pub fn gather(&mut self, batch: &mut Vec<u8>) -> BatchInfo {
         if self.is_drained() {
-            std::mem::take(&mut self.later).into_iter().for_each(|it| self.push(it));
+            core::mem::take(&mut self.later).into_iter().for_each(|it| self.push(it));
         }
         let mut info = BatchInfo::default();
         self.urgent.drain(..).for_each(|frame| info.append(mux::Class::Control, &frame, batch));
@@ -205,11 +220,12 @@ impl SendQueues {
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::String;
+    use alloc::vec;
 
     use quorate_machine::sorted::SortedMap;
 
     use super::*;
-    use crate::net::frame::{FrameReader, seal};
 
     /// Gathers `count` writes. Each test frame repeats one letter, so a write is returned as runs
     /// of (letter, length).
@@ -224,7 +240,7 @@ mod tests {
     }
 
     fn frames(letter: u8, bytes: usize, count: usize) -> impl Iterator<Item = Bytes> {
-        std::iter::repeat_n(Bytes::from(vec![letter; bytes]), count)
+        core::iter::repeat_n(Bytes::from(vec![letter; bytes]), count)
     }
 
     #[test]
@@ -234,34 +250,6 @@ mod tests {
         assert_eq!(writes(&mut waiting, 1), [[('b', 100 << 10)]]);
         frames(b'c', 100, 2).for_each(|vote| waiting.push(Outgoing::new(Class::Control, vote)));
         assert_eq!(writes(&mut waiting, 1)[0][0], ('c', 200));
-    }
-
-    #[tokio::test]
-    async fn small_frames_pass_a_large_one_that_has_begun() {
-        let frame = |letter, bytes| seal(|out| out.resize(HEADER_BYTES + bytes, letter)).unwrap();
-        for (class, expected) in [(Class::Control, b"ulc"), (Class::Bulk, b"ucl")] {
-            let mut waiting = SendQueues::new(true);
-            let mut wire = Vec::new();
-            waiting.push(Outgoing::new(class, frame(b'l', 100_000)));
-            let mut cost = waiting.gather(&mut wire).cost;
-            waiting.push(Outgoing::new(Class::Control, frame(b'c', 1)));
-            waiting.push(Outgoing {
-                class: Class::Control,
-                is_urgent: true,
-                frame: frame(b'u', 1),
-            });
-            while !waiting.is_empty() {
-                let mut batch = Vec::new();
-                cost += waiting.gather(&mut batch).cost;
-                wire.extend(batch);
-            }
-            assert_eq!(cost, 100_002 + 3 * (HEADER_BYTES + FRAME_COST_BYTES));
-            let mut frames = FrameReader::new(&wire[..], std::time::Duration::MAX);
-            for letter in *expected {
-                let bytes = if letter == b'l' { 100_000 } else { 1 };
-                assert_eq!(frames.next().await.unwrap().unwrap(), vec![letter; bytes]);
-            }
-        }
     }
 
     #[test]

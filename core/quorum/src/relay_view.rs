@@ -6,37 +6,40 @@
 //! against a relay, since its author may still be publishing it. The result is purely diagnostic:
 //! every vote goes to the state machine, whichever relay returned it.
 
-use std::fmt;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::fmt;
 
 use quorate_machine::Time;
 use quorate_machine::sorted::SortedMap;
-use quorate_quorum::nostr::{EventId, PublicKey};
 use serde::Serialize;
+
+use crate::nostr::{EventId, PublicKey};
 
 /// Time for which a vote must have been known before its absence counts against a relay, in
 /// microseconds.
 const GRACE_US: u64 = 30_000_000;
 /// Maximum number of votes per author that are remembered from one response. Two already indicate a
 /// fault.
-pub(super) const MAX_SHOWN: usize = 4;
+pub const MAX_SHOWN: usize = 4;
 
 /// The precedence of an author's votes. The greatest is the current one.
-pub(super) type Rank = (u64, std::cmp::Reverse<EventId>);
+pub type Rank = (u64, core::cmp::Reverse<EventId>);
 
 /// A vote with a valid signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
-    pub(super) author: PublicKey,
-    pub(super) rank: Rank,
-    pub(super) expires_at: Option<u64>,
+pub struct Seen {
+    pub author: PublicKey,
+    pub rank: Rank,
+    pub expires_at: Option<u64>,
 }
 
 /// A relay's complete response to a query for votes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct QueryResponse {
-    pub(super) asked_at: Time,
+pub struct QueryResponse {
+    pub asked_at: Time,
     /// The votes of each author, in the order of the response.
-    pub(super) shown: SortedMap<PublicKey, Vec<Rank>>,
+    pub shown: SortedMap<PublicKey, Vec<Rank>>,
 }
 
 /// A way in which a relay misbehaves.
@@ -77,7 +80,7 @@ pub struct Disagreement {
 
 /// The votes that all relays have returned.
 #[derive(Debug)]
-pub(super) struct View {
+pub struct View {
     followed: Vec<PublicKey>,
     newest: SortedMap<PublicKey, Newest>,
     relays: Vec<Relay>,
@@ -97,13 +100,13 @@ struct Relay {
 }
 
 impl View {
-    pub(super) fn of(relays: usize, followed: &[PublicKey]) -> View {
+    pub fn of(relays: usize, followed: &[PublicKey]) -> View {
         let relays = vec![Relay::default(); relays];
         View { followed: followed.to_vec(), newest: SortedMap::new(), relays }
     }
 
     /// Replaces the set of followed authors, and drops the state of all others.
-    pub(super) fn follow(&mut self, authors: &[PublicKey]) {
+    pub fn follow(&mut self, authors: &[PublicKey]) {
         self.followed = authors.to_vec();
         self.newest.retain(|author, _| authors.contains(author));
         for relay in &mut self.relays {
@@ -115,7 +118,7 @@ impl View {
     }
 
     /// Records a valid vote that some relay has returned.
-    pub(super) fn saw(&mut self, seen: Seen, now: Time) {
+    pub fn saw(&mut self, seen: Seen, now: Time) {
         let Seen { author, rank, expires_at } = seen;
         let newer = self.newest.get(&author).is_none_or(|newest| newest.rank < rank);
         if newer && self.followed.contains(&author) {
@@ -124,7 +127,7 @@ impl View {
     }
 
     /// Records that `relay` returned a vote that `author` has not signed.
-    pub(super) fn forged(&mut self, relay: usize, author: PublicKey) {
+    pub fn forged(&mut self, relay: usize, author: PublicKey) {
         let forged = &mut self.relays[relay].forged;
         if !forged.contains(&author) && self.followed.contains(&author) {
             forged.push(author);
@@ -132,12 +135,12 @@ impl View {
     }
 
     /// Records the complete response of `relay`.
-    pub(super) fn answered(&mut self, relay: usize, answer: QueryResponse) {
+    pub fn answered(&mut self, relay: usize, answer: QueryResponse) {
         self.relays[relay].answer = Some(answer);
     }
 
     /// Returns the disagreements of `relay`, ordered by author.
-    pub(super) fn disagreements(&self, relay: usize, wall_s: u64) -> Vec<Disagreement> {
+    pub fn disagreements(&self, relay: usize, wall_s: u64) -> Vec<Disagreement> {
         let Relay { answer, forged } = &self.relays[relay];
         let forged = forged.iter().map(|author| (*author, Fault::Forges));
         let mut all: Vec<(PublicKey, Fault)> = forged.collect();
@@ -165,7 +168,7 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use std::cmp::Reverse;
+    use core::cmp::Reverse;
 
     use super::*;
 
