@@ -94,8 +94,9 @@ pub trait Files {
     type Journal;
     type Error;
 
-    /// Opens the journal. A missing one is empty.
-    fn open(&mut self) -> Result<Self::Journal, Self::Error>;
+    /// Opens the journal. A missing one is empty. An incomplete write at its end is erased, but only
+    /// after the seal `if_torn` has been stored, with that length.
+    fn open(&mut self, if_torn: Option<(u64, Seal)>) -> Result<Self::Journal, Self::Error>;
     /// Classifies an error of `open`. Returns `None` if it is no sign of damage.
     fn fault(error: &Self::Error) -> Option<Fault>;
     fn end(journal: &Self::Journal) -> End;
@@ -131,7 +132,9 @@ pub fn open<F: Files>(files: &mut F, found: &mut Found) -> Result<F::Journal, F:
         files.report(Finding::CopiedSeal);
         files.distrust()?;
     }
-    let journal = match files.open() {
+    // The incomplete write may be all that is left of an acknowledged one, and the only sign of that.
+    let if_torn = Some(found.seal.after_torn_tail()).filter(|it| *it != found.seal);
+    let journal = match files.open(if_torn.map(|seal| (found.next, seal))) {
         Ok(journal) => check_end(files, found, journal)?,
         Err(error) => match F::fault(&error) {
             Some(Fault::Corrupt) if found.seal.is_member() => replace(files, found, &error)?,
@@ -189,7 +192,7 @@ fn replace<F: Files>(
     // Record the loss first, since the new journal does not show it.
     files.store_seal(found.next, found.seal)?;
     files.quarantine()?;
-    let mut journal = files.open()?;
+    let mut journal = files.open(None)?;
     let count = salvaged.records.len();
     files.begin(&mut journal, found.next, salvaged.records)?;
     files.report(Finding::Salvaged(count));
@@ -203,7 +206,7 @@ fn discard<F: Files>(files: &mut F, error: &F::Error) -> Result<F::Journal, F::E
     files.quarantine()?;
     files.report(Finding::Discarded(error));
     files.set_expected(false)?;
-    files.open()
+    files.open(None)
 }
 
 /// What can be read of one file of a damaged journal.

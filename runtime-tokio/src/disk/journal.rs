@@ -109,6 +109,9 @@ pub struct TornTail {
     pub position: u64,
 }
 
+/// Its errors are wrapped, so that they do not pass for damage to the journal.
+type Hook<'a> = &'a mut dyn FnMut() -> io::Result<()>;
+
 impl Journal {
     /// Opens the journal in the directory `path`. If the directory does not exist, the first append
     /// creates it. The caller must ensure exclusive access; in a data directory, the lock on the
@@ -120,6 +123,14 @@ impl Journal {
     /// any file system error.
     pub fn open(path: &Path) -> Result<Journal, StorageError> {
         Self::with_disk(Directory::new(path))
+    }
+
+    /// Like [`open`](Self::open), but erases a torn tail only once `on_torn_tail` has succeeded.
+    pub(crate) fn open_noting(
+        path: &Path,
+        on_torn_tail: Hook<'_>,
+    ) -> Result<Journal, StorageError> {
+        Self::load(Directory::new(path), SEGMENT_BYTES, on_torn_tail)
     }
 
     /// Opens a journal on a custom disk, such as one that injects faults.
@@ -138,6 +149,14 @@ impl Journal {
     ///
     /// See [`open`](Self::open).
     pub fn with_segments(disk: impl Disk, segment_bytes: u64) -> Result<Journal, StorageError> {
+        Self::load(disk, segment_bytes, &mut || Ok(()))
+    }
+
+    fn load(
+        disk: impl Disk,
+        segment_bytes: u64,
+        on_torn_tail: Hook<'_>,
+    ) -> Result<Journal, StorageError> {
         let segments = disk.list().map_err(io_error)?;
         let mut journal = Journal {
             next: segments.first().copied().unwrap_or(0),
@@ -152,7 +171,7 @@ impl Journal {
             marker: None,
             monitor: None,
         };
-        journal.check()?;
+        journal.check(on_torn_tail)?;
         Ok(journal)
     }
 
@@ -337,7 +356,7 @@ impl Journal {
     }
 
     /// Verifies all segments and finds the end of the journal.
-    fn check(&mut self) -> Result<(), StorageError> {
+    fn check(&mut self, on_torn_tail: Hook<'_>) -> Result<(), StorageError> {
         if let Some(&last) = self.segments.last() {
             self.disk.recall(last).map_err(io_error)?;
         }
@@ -353,7 +372,7 @@ impl Journal {
             self.next = found.next;
             (self.offset, self.written) = (found.offset as u64, bytes.len() as u64);
             if !is_whole {
-                self.recover_torn_tail(n, &bytes)?;
+                self.recover_torn_tail(n, &bytes, on_torn_tail)?;
                 return self.rewrite_last_group(n, found.group, &bytes[..found.offset]);
             }
             if n + 1 == self.segments.len() {
@@ -384,7 +403,12 @@ impl Journal {
 
     /// Handles an invalid record in segment `n`, whose contents are `bytes`. Truncates the journal
     /// there, or fails if a later record shows that the invalid one was durable.
-    fn recover_torn_tail(&mut self, n: usize, bytes: &[u8]) -> Result<(), StorageError> {
+    fn recover_torn_tail(
+        &mut self,
+        n: usize,
+        bytes: &[u8],
+        on_torn_tail: Hook<'_>,
+    ) -> Result<(), StorageError> {
         let (first, offset, position) = (self.segments[n], self.offset, self.next);
         let rest = &bytes[offset as usize..];
         let mut lost = rest.len();
@@ -399,6 +423,7 @@ impl Journal {
         if was_durable {
             return Err(StorageError::Journal { file, offset, position });
         }
+        on_torn_tail().map_err(io::Error::other).map_err(io_error)?;
         self.truncate_tail(n, rest.len()).map_err(io_error)?;
         self.cut = Some(TornTail { file, offset, bytes: lost as u64, position });
         Ok(())

@@ -165,8 +165,9 @@ impl Files for JournalFiles<'_> {
     type Journal = Journal;
     type Error = DataDirError;
 
-    fn open(&mut self) -> Result<Journal, DataDirError> {
-        Ok(Journal::open(&self.dir)?)
+    fn open(&mut self, if_torn: Option<(u64, Seal)>) -> Result<Journal, DataDirError> {
+        let store = &mut || if_torn.map_or(Ok(()), |(next, seal)| self.seal_file.write(next, seal));
+        Ok(Journal::open_noting(&self.dir, store)?)
     }
 
     fn fault(error: &DataDirError) -> Option<Fault> {
@@ -346,9 +347,13 @@ mod tests {
     }
 
     fn damage(path: &Path) {
+        damage_record(path, b"vote 1");
+    }
+
+    fn damage_record(path: &Path, record: &[u8]) {
         let file = fs::read_dir(path.join(JOURNAL_DIR)).unwrap().next().unwrap().unwrap().path();
         let mut bytes = fs::read(&file).unwrap();
-        let at = bytes.windows(6).position(|six| six == b"vote 1").unwrap();
+        let at = bytes.windows(6).position(|six| six == record).unwrap();
         bytes[at] ^= 1;
         fs::write(&file, bytes).unwrap();
     }
@@ -382,6 +387,18 @@ mod tests {
                 "the corrupt journal should be retained for inspection"
             );
         }
+    }
+
+    #[test]
+    fn a_torn_tail_is_not_erased_before_the_seal_records_it() {
+        let temp = tempfile::tempdir().unwrap();
+        vote(temp.path());
+        damage_record(temp.path(), b"vote 2");
+        let seal = temp.path().join(SEAL_FILE);
+        fs::create_dir_all(seal.join("obstacle")).unwrap();
+        assert!(DataDir::open(temp.path(), false).is_err());
+        fs::remove_dir_all(seal).unwrap();
+        assert_eq!(opened(temp.path()).0.old_journal.seal(), Some(Seal::EMPTY.after_torn_tail()));
     }
 
     #[test]

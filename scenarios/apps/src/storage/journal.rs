@@ -56,10 +56,17 @@ impl Files for Disk {
     type Journal = End;
     type Error = Option<Fault>;
 
-    fn open(&mut self) -> Result<End, Option<Fault>> {
+    fn open(&mut self, if_torn: Option<(u64, Seal)>) -> Result<End, Option<Fault>> {
         let next = self.segments.last().map_or(0, |it| it.first + it.records.len() as u64);
         let end = End { next, is_ragged: self.is_ragged, has_segments: !self.segments.is_empty() };
-        self.fault.map_or(Ok(end), |fault| Err(Some(fault)))
+        self.fault.map_or(Ok(()), |fault| Err(Some(fault)))?;
+        if let Some((next, seal)) = if_torn.filter(|_| self.is_ragged) {
+            self.store_seal(next, seal)?;
+        }
+        // Opening erases an incomplete write.
+        self.step()?;
+        self.is_ragged = false;
+        Ok(end)
     }
 
     fn fault(error: &Option<Fault>) -> Option<Fault> {
