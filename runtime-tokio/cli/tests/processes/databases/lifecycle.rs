@@ -250,6 +250,37 @@ database = sqlite3.connect(path); database.executescript(sys.stdin.read()); data
 }
 
 #[tokio::test]
+async fn the_state_before_a_change_by_hand_stays_in_the_history() {
+    let shop = ShopCluster::started().await;
+    let run = |statement: &str| {
+        let script = format!(
+            "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript('{statement}')"
+        );
+        assert!(
+            Command::new("python3")
+                .args(["-c", &script])
+                .arg(shop.file(0))
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    // The next periodic restore point is seconds away.
+    run("INSERT INTO t VALUES (2)");
+    shop.end("stop").await;
+    let stopped = Instant::now();
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    run("DELETE FROM t WHERE rowid > 1");
+    shop.places[0].run(&["app", "start", "shop"]).ok();
+    shop.starts_with("1").await;
+    shop.end("stop").await;
+    let ago = format!("{}ms", stopped.elapsed().as_millis());
+    shop.places[0].run(&["app", "restore", "shop", "--at", &ago, "--yes"]).ok();
+    shop.places[0].run(&["app", "start", "shop"]).ok();
+    shop.starts_with("1,2").await;
+}
+
+#[tokio::test]
 async fn a_node_whose_directory_was_emptied_does_not_lead_with_another_file() {
     let mut shop = ShopCluster::started().await;
     // Only the first node may run it, and it returns with a new database.

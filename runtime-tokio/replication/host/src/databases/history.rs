@@ -107,13 +107,18 @@ impl Database {
         if self.is_volume() {
             return Ok(self.volume()?.record_point_now().await?);
         }
-        let (reply, recorded) = oneshot::channel();
-        self.node_context.restore_points.send_modify(|all| {
-            all.retain(|(_, reply)| !reply.is_closed());
-            all.push((self.spec.history_dir.clone(), reply));
-        });
-        Ok(recorded.await.map_err(|_| DatabaseError::Closed)??)
+        request_restore_point(&self.node_context.restore_points, &self.spec.history_dir).await
     }
+}
+
+/// Waits until the task that records the history in `directory` has added the current state.
+pub(super) async fn request_restore_point(requests: &Requests, directory: &Path) -> Result<()> {
+    let (reply, recorded) = oneshot::channel();
+    requests.send_modify(|all| {
+        all.retain(|(_, reply)| !reply.is_closed());
+        all.push((directory.to_owned(), reply));
+    });
+    Ok(recorded.await.map_err(|_| DatabaseError::Closed)??)
 }
 
 impl BackgroundTasks<'_> {

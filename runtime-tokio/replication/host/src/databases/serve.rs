@@ -31,6 +31,7 @@ use super::all::Context;
 use super::background::BackgroundTasks;
 use super::errors::{DatabaseError, Result};
 use super::file::{FileReport, FileThread};
+use super::history::request_restore_point;
 use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
 use super::log_check::open_log;
@@ -42,6 +43,8 @@ use super::{DatabaseSpec, NodeContext, Open, OpenReplica, log_check, opening};
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Interval between attempts to lock a directory that another task has locked.
 const LOCK_POLL: Duration = Duration::from_millis(20);
+/// Maximum time for which a closing replica waits for its last restore point.
+const LAST_POINT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A disk with fewer free bytes is probably the cause of a failure.
 const FULL_BELOW_BYTES: u128 = 16 << 20;
 
@@ -241,7 +244,7 @@ impl ReplicaTask {
         };
         let early = |_| DatabaseError::ThreadExited;
         let result = tokio::select! {
-            () = self.until_unwanted() => None,
+            () = self.until_ready_to_close() => None,
             // Without a request to close, it ends well only after a recovery. The loop then reopens it.
             ended = &mut ended => return ended.map_err(early).flatten(),
             stopped = running.stopped() => Some(stopped.map_err(DatabaseError::Host)),
@@ -255,6 +258,22 @@ impl ReplicaTask {
         }
         self.request_close(&copy).await;
         ended.await.map_err(early).flatten()
+    }
+
+    /// Waits until the replica must be closed. A stopped application's file may then be changed by hand, which
+    /// no evidence can tell from an overwrite with an old copy. So the history first gets the exact state.
+    async fn until_ready_to_close(&self) {
+        self.until_unwanted().await;
+        let may_lead = self.status.borrow().as_ref().is_some_and(|it| it.exists && it.may_lead);
+        if !self.is_stopped_database() || self.spec.retention.is_zero() || !may_lead {
+            return;
+        }
+        let requests = &self.node_context.restore_points;
+        let recorded = request_restore_point(requests, &self.spec.history_dir);
+        // The history's task reports a failure itself.
+        if timeout(LAST_POINT_TIMEOUT, recorded).await.is_err() {
+            warn!(app = %self.spec.app, database = %self.spec.name, "the history lacks the last state");
+        }
     }
 
     async fn publish_open(&self, open: OpenReplica, opening: u64) {
