@@ -94,3 +94,41 @@ impl Declared {
         }
     }
 }
+
+/// What a host knows about one of its open stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenStore {
+    /// Whether its directory looked current when it was opened, and nothing has been done about it since.
+    pub was_trusted: bool,
+    /// Whether a peer has returned one of this node's entries that its log lacked.
+    pub is_rolled_back: bool,
+}
+
+/// A step that keeps a node whose disk was rolled back from forking a chain or voting twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Containment {
+    /// Apply the write fence to the open secondary stores.
+    FenceSecondaryStores,
+    /// Apply it to the main store.
+    FenceMainStore,
+    /// Stop voting in the cluster.
+    SuspendVoter,
+    /// Mark the directories of the stores that are not open.
+    MarkClosedStores,
+}
+
+/// Returns what to do about the stores. A rollback in one proves that of the whole disk, and the other stores'
+/// lost entries may be on members that are offline. A store that was already distrusted proves nothing new.
+#[must_use]
+pub fn contain_rollback(stores: &[OpenStore]) -> &'static [Containment] {
+    if !stores.iter().any(|it| it.was_trusted && it.is_rolled_back) {
+        return &[];
+    }
+    // The stores that take writes come first, because marking directories waits for the disk.
+    &[
+        Containment::FenceSecondaryStores,
+        Containment::FenceMainStore,
+        Containment::SuspendVoter,
+        Containment::MarkClosedStores,
+    ]
+}

@@ -11,7 +11,8 @@
 //! - [`release`] runs its release command, and [`jobs`] its scheduled commands.
 //! - [`certificates`] orders the ingress's certificates, and [`secrets`] passes secrets on to other nodes.
 //! - [`zones`] links the application to other clusters, and unlinks it.
-//! - [`take_over`] admits data that a node already has.
+//! - [`take_over`] admits data that a node already has, and [`artifacts`] prunes old versions.
+//! - [`history`] confirms a restore point, and [`barrier`] holds replies until a volume is synced.
 //!
 //! This package is internal, and its interface may change in any version.
 #![no_std]
@@ -22,8 +23,11 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod artifacts;
+pub mod barrier;
 pub mod certificates;
 mod error;
+pub mod history;
 pub mod jobs;
 mod keys;
 pub mod lifecycle;

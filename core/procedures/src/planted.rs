@@ -7,6 +7,8 @@ quorate_machine::bugs! {
     mark_is_removed_before_replication in procedures: "a restore ends while a replica has only some of the restored databases"
     earlier_mark_is_abandoned in procedures: "a restore that changes nothing removes the mark of an interrupted one"
     offline_restore_is_not_fenced in procedures: "a restore that has lost the lock still makes its node the only in-sync replica"
+    history_trusts_the_local_registry in procedures: "a replica that is cut off records its old state as the present one"
+    late_replies_share_a_running_sync in procedures: "a reply is released by a sync that began before its write"
     failed_release_is_repeated in procedures: "a release command that has failed runs again without an operator"
     release_is_recorded_before_replication in procedures: "a release counts as done while only the primary has its commits"
     job_runs_at_every_start in procedures: "a job runs whenever its program starts, without a claim"

@@ -8,6 +8,8 @@ mod releases;
 mod restores;
 mod secrets;
 mod site;
+mod versions;
+mod waiting;
 mod world;
 
 use quorate_sim::trial::Named;
@@ -15,9 +17,11 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
+    procedure_versions "old artifacts are pruned, and a stack's services crash after a deploy or a failover" [];
+    procedure_waits "a replica records restore points while it is cut off, and replies arrive during a sync" ["recorded"];
     procedure_jobs "the instances of a pool share a job, while they crash and their requests fail" ["ran"];
     procedure_ingress "nodes order a certificate and pass a secret on, while they crash and their requests fail" ["issued"];
     procedure_records "applications are linked to zones, taken over and removed, and a new node's restore is interrupted" [];
@@ -29,6 +33,22 @@ fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
 
 fn procedure_releases(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, releases::check, 10)
+}
+
+fn procedure_versions(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(
+        seed,
+        |rng, _| versions::check_artifacts(rng).and_then(|()| versions::check_services(rng)),
+        10,
+    )
+}
+
+fn procedure_waits(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(
+        seed,
+        |rng, mark| waiting::check_history(rng, mark).and_then(|()| waiting::check_replies(rng)),
+        10,
+    )
 }
 
 fn procedure_jobs(seed: u64) -> (Functions, Plan<Case>) {

@@ -53,7 +53,7 @@ fn copied_directories(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn directory_memos(seed: u64) -> (Functions, Plan<Case>) {
-    repeated(seed, memo::check, 20)
+    repeated(seed, |rng, mark| memo::check(rng, mark).and_then(|()| memo::check_repair(rng)), 20)
 }
 
 fn fence_lifting(seed: u64) -> (Functions, Plan<Case>) {

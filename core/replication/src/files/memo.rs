@@ -75,6 +75,22 @@ impl Memo {
         true
     }
 
+    /// Runs a `repair` of damaged files. While it does, the stored memo has no generation, so that an
+    /// interrupted repair does not pass for a change to import. `store` writes the memo with a generation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if either function does.
+    pub fn around_repair<E>(
+        &self,
+        mut store: impl FnMut(Option<i64>) -> Result<(), E>,
+        repair: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        store(None)?;
+        repair()?;
+        store(self.generation)
+    }
+
     /// Compares the directory `key` with an archive that has these entries and this generation.
     pub fn situation(
         &self,

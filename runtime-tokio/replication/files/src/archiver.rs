@@ -478,10 +478,8 @@ fn extract(
         }
         let damaged = extraction.find_damaged(key, tree)?;
         if !damaged.is_empty() {
-            // An interrupted repair must not pass for a change to import.
-            memo::write(&state, None, remembered)?;
-            extraction.repair(&damaged, tree)?;
-            memo::write(&state, memo.generation, remembered)?;
+            let store = |generation| memo::write(&state, generation, remembered);
+            memo.around_repair(store, || extraction.repair(&damaged, tree))?;
         }
     }
     local.rereads = false;

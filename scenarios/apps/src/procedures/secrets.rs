@@ -35,7 +35,7 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
     let pass_on = async |at: usize| {
         let registry = world.registry(at);
         if let Ok(known) = load(registry.cluster(), Read::Local).await {
-            let is_listed = known.nodes().contains(&nodes[0].id());
+            let is_listed = known.get(NAME).is_none() || known.nodes().contains(&nodes[0].id());
             world.ensure(is_listed, "a secret lists the node that has set it");
             // The next round repeats a failed one.
             drop(share(registry.cluster(), &known, &nodes[at], true, &[]).await);

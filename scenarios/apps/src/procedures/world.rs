@@ -1,13 +1,13 @@
 //! What procedures run on: the real registry without consensus, a clock, and a seeded executor.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use quorate_core::apps::record::{View, encode};
 use quorate_core::client::{ClusterError, Connection};
-use quorate_core::cluster::{Error, Levels, Request};
+use quorate_core::cluster::{Error, Levels, Read, Request};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::procedures;
 use quorate_core::registry::{Act, Command, Origin, Proposal, Query, Refusal, Registry, Reply};
@@ -37,6 +37,8 @@ pub(super) async fn pause() {
 
 pub(super) struct World {
     registry: RefCell<Registry>,
+    /// What local reads see while there are faults.
+    lagging: RefCell<Registry>,
     rng: RefCell<Rng>,
     pub(super) now_ms: Cell<u64>,
     /// One in this many steps fails, or none if it is zero.
@@ -48,6 +50,7 @@ impl World {
     pub(super) fn new(rng: &mut Rng) -> World {
         World {
             registry: RefCell::default(),
+            lagging: RefCell::default(),
             rng: RefCell::new(Rng::new(rng.next_u64())),
             now_ms: Cell::new(START_MS),
             failure_period: Cell::new(rng.any(&[0, 15, 60])),
@@ -86,6 +89,13 @@ impl World {
 
     pub(super) fn registry(&self, index: usize) -> procedures::Registry<Link<'_>> {
         procedures::Registry::new(Link { world: self, me: node(index) })
+    }
+
+    fn local_registry(&self) -> Ref<'_, Registry> {
+        if self.failure_period.get() == 0 || self.one_in(4) {
+            self.lagging.borrow_mut().clone_from(&self.registry.borrow());
+        }
+        self.lagging.borrow()
     }
 
     pub(super) fn apply(&self, command: Command) -> Result<Reply, Refusal> {
@@ -157,7 +167,7 @@ impl World {
     }
 }
 
-/// One node's connection. Any request may be lost, before or after it takes effect.
+/// One node's connection. Any request may be lost, before or after it takes effect, and a local read may be old.
 pub(super) struct Link<'a> {
     world: &'a World,
     me: NodeId,
@@ -186,6 +196,9 @@ impl Connection for Link<'_> {
         }
         let reply = match request {
             Request::Change(command) => self.world.apply(command),
+            Request::Query { query, read: Read::Local } => {
+                self.world.local_registry().query(&query)
+            }
             Request::Query { query, .. } => self.world.registry.borrow().query(&query),
             other => panic!("no procedure makes the request {other:?}"),
         };

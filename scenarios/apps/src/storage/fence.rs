@@ -3,7 +3,9 @@
 use quorate_core::machine::NodeId;
 use quorate_core::node::Contact;
 use quorate_core::node::data_dir::Instance;
-use quorate_core::node::fence::{Declared, Survey, Trust, instance_at_stop};
+use quorate_core::node::fence::{
+    Containment, Declared, OpenStore, Survey, Trust, contain_rollback, instance_at_stop,
+};
 use quorate_core::node::secondary::Recovery;
 use quorate_sim::{Rng, ensure, require};
 
@@ -12,7 +14,30 @@ use crate::fuzz::Mark;
 
 pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     check_phone(rng, mark)?;
+    check_rollback(rng)?;
     check_operator(rng)
+}
+
+fn check_rollback(rng: &mut Rng) -> Result<(), String> {
+    // One store may have been restored by itself, which its directory shows. The whole disk may have been too.
+    let restored = OpenStore { was_trusted: false, is_rolled_back: rng.one_in(2) };
+    let is_disk_old = rng.one_in(2);
+    let mut stores = [
+        restored,
+        OpenStore { was_trusted: true, is_rolled_back: is_disk_old },
+        OpenStore { was_trusted: true, is_rolled_back: false },
+    ];
+    rng.shuffle(&mut stores);
+    let steps = contain_rollback(&stores);
+    let needed = [
+        Containment::FenceMainStore,
+        Containment::FenceSecondaryStores,
+        Containment::MarkClosedStores,
+        Containment::SuspendVoter,
+    ];
+    let promise =
+        "exactly a rollback of the whole disk stops the writes to every store, and the votes";
+    require(promise, &[is_disk_old; 4], &needed.map(|it| steps.contains(&it)))
 }
 
 fn check_phone(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {

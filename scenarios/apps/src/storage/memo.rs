@@ -1,11 +1,14 @@
 //! A directory that lacks acknowledged files never replaces the archive, and changes to the files of a
 //! stopped program count.
 
+use std::cell::RefCell;
+
 use quorate_core::replication::files::memo::{Found, Memo, Probe, Stored};
 use quorate_core::replication::files::startup::{Action, next_generation, restored_generation};
 use quorate_core::replication::files::{Contents, Entry, Path, Stamp, Tree};
 use quorate_sim::{Rng, ensure};
 
+use super::crash::Lifetime;
 use crate::fuzz::Mark;
 
 const ROOT_DEVICE: u64 = 1;
@@ -152,4 +155,26 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// A repair of damaged files is interrupted at any step.
+pub(super) fn check_repair(rng: &mut Rng) -> Result<(), String> {
+    let memo = Memo { generation: Some(7), tree: Tree::new() };
+    let lifetime = RefCell::new(Lifetime::draw(rng, 4));
+    let mut stored = memo.generation;
+    let mut is_half_written = false;
+    let store = |generation| lifetime.borrow_mut().step().map(|()| stored = generation);
+    let repair = || {
+        is_half_written = true;
+        lifetime.borrow_mut().step().map(|()| is_half_written = false)
+    };
+    let is_complete = memo.around_repair(store, repair).is_ok();
+    let is_imported = Memo { generation: stored, ..memo }.continues(7);
+    let promise = "a half-repaired directory is never imported, and a repaired one still is";
+    ensure(
+        if is_complete { is_imported } else { !(is_half_written && is_imported) },
+        promise,
+        is_complete,
+        is_imported,
+    )
 }

@@ -76,7 +76,10 @@ pub(crate) fn damage(cx: &Context) -> Result {
     let options = cx.args_or(&["--per-kind", "4"]);
     cmd!(cx.sh, "python3 tests/e2e/damage/damage_matrix.py {binary} {options...}").run()?;
     let is_root = cmd!(cx.sh, "id -u").read()? == "0";
-    tools::require(is_root, "only root can limit a link's rate")?;
+    tools::programs(cx, &["strace"], "strace")?;
+    let volume = is_root.then_some("--volume");
+    cmd!(cx.sh, "python3 tests/e2e/damage/durable_names.py {binary} {volume...}").run()?;
+    tools::require(is_root, "only root can mount a volume, and limit a link's rate")?;
     tools::programs(cx, &["tc"], "iproute2")?;
     Ok(cmd!(cx.sh, "python3 tests/bench/compare/applications/slow_uplink.py {binary}").run()?)
 }

@@ -1,18 +1,18 @@
 //! Has the nodes fetch an artifact before its definition is applied, and deletes those that are not needed.
 
 use quorate_app_host::instances::{Instances, Refusal};
-use quorate_core::apps::artifact::{key_prefix, obsolete};
+use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::definition::Definition;
 pub(super) use quorate_core::apps::deploy::eligible_nodes;
-use quorate_core::apps::deploy::{FEATURE, Kind, retained};
+use quorate_core::apps::deploy::{FEATURE, Kind};
 use quorate_core::apps::words::Name;
+use quorate_core::procedures::artifacts::unneeded;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::{Apps, node_names};
-use crate::date::now_ms;
 use crate::protocol::Failure;
 
 impl Apps<'_> {
@@ -77,20 +77,14 @@ impl Apps<'_> {
             let keys = Keys { prefix: prefix.clone().into_bytes(), from: None, to: None };
             let snapshot = self.hosted.node.snapshot().await?;
             let stored = snapshot.page(&keys, None).await?;
-            if stored.is_empty() {
-                return Ok(());
-            }
-            let view = self.view().await?;
-            let kept = retained(&view, name).into_iter();
-            let kept: Vec<String> =
-                kept.filter_map(|it| Some(format!("{prefix}{}", it.artifact_digest()?))).collect();
             let mut uploads = Vec::new();
             for item in stored {
                 let heads = snapshot.heads(&item.key).await?;
                 let at_ms = heads.iter().map(|it| it.written.0).max().unwrap_or_default();
                 uploads.push((String::from_utf8_lossy(&item.key).into_owned(), at_ms));
             }
-            for key in obsolete(&uploads, &kept, now_ms()) {
+            let unneeded = unneeded(&self.registry, name, &uploads).await;
+            for key in unneeded.map_err(|error| self.failed(name.as_str(), &error))? {
                 self.hosted.node.delete(key.as_bytes()).await?;
             }
             Ok::<(), Failure>(())

@@ -12,11 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::record::Synced;
 use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::release::Releases;
-use quorate_core::apps::words::Id;
 use quorate_core::machine::Time;
+use quorate_core::procedures::history::current_position;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::ReplicaMachine;
 use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, Check, Recorder, Timeline};
@@ -193,10 +192,10 @@ impl BackgroundTasks<'_> {
             (counts && !is_seeding && !machine.replication().is_lost())
                 .then(|| machine.replication().stand().position)
         };
-        self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().status.exists)?;
-        let item = cluster.get(self.spec.key(), Read::Linearizable).await.ok()?.1?;
-        let synced: Synced = serde_json::from_slice(&item.value).ok()?;
-        self.handle.query(query).await.ok()?.filter(|_| synced.members.contains(&Id(me)))
+        let position = || async {
+            self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().status.exists)
+        };
+        current_position(cluster, &self.spec.key(), position).await
     }
 
     /// Adds a check to the stored timeline.

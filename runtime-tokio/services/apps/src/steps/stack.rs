@@ -127,7 +127,7 @@ impl Steps {
         let Some(services) = self.services.get(&app).cloned() else { return };
         let web = definition.stack.as_ref().and_then(|it| it.web.clone());
         let has_predecessor = trial.is_some() && !services.earlier.is_empty();
-        let judge = Judge::new(web, trial.map(|_| services.earlier));
+        let judge = Judge::of_start(web, trial.is_some(), services.earlier);
         let agent = self.tell.clone();
         let mut checks =
             Checks { program, definition, judge, agent, start, services: services.run };

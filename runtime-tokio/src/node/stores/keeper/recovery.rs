@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::cluster;
 use quorate_node::Command;
+use quorate_node::fence::{Containment, OpenStore, contain_rollback};
 use quorate_node::secondary::{Directory, Facts, Opening, knows_all_declarations};
 use tracing::warn;
 
@@ -112,39 +113,41 @@ impl StoreReconciler {
         Ok(())
     }
 
-    /// Applies the write fence to all stores if one of them was rolled back. A peer that returns a
-    /// lost entry in one store proves that the whole disk was rolled back, and the other stores'
-    /// lost entries may be on members that are offline.
+    /// Performs the steps of [`contain_rollback`].
     pub(super) async fn propagate_rollback(&mut self) -> Result<(), StoresError> {
-        let mut rolled_back = false;
-        if self.main_unsuspected && self.node.was_suspect() {
-            rolled_back |= self.node.was_rolled_back().await?;
+        let is_rolled_back = self.node.was_suspect() && self.node.was_rolled_back().await?;
+        let mut stores = vec![OpenStore { was_trusted: self.main_unsuspected, is_rolled_back }];
+        for open in self.open.values().filter(|open| open.opened.node.was_suspect()) {
+            let is_rolled_back = open.opened.node.was_rolled_back().await.unwrap_or(false);
+            stores.push(OpenStore { was_trusted: open.unsuspected, is_rolled_back });
         }
-        for open in
-            self.open.values().filter(|open| open.unsuspected && open.opened.node.was_suspect())
-        {
-            rolled_back |= open.opened.node.was_rolled_back().await.unwrap_or(false);
+        for step in contain_rollback(&stores) {
+            match step {
+                Containment::FenceSecondaryStores => {
+                    warn!(
+                        "the disk was rolled back: no store takes writes until its members have confirmed that it is complete"
+                    );
+                    self.restored = true;
+                    for open in self.open.values_mut() {
+                        // A store that has stopped is marked with the closed ones.
+                        let _ = open.opened.node.suspect_disk().await;
+                        open.unsuspected = false;
+                    }
+                }
+                Containment::FenceMainStore => self.node.suspect_disk().await?,
+                Containment::SuspendVoter => {
+                    let suspend = Command::Cluster(cluster::Command::StandAside);
+                    self.node.command(suspend).await.map_err(NodeError::from)?;
+                    self.main_unsuspected = false;
+                }
+                Containment::MarkClosedStores => {
+                    let running = self.open.values().filter(|open| !open.opened.node.has_stopped());
+                    let running: Vec<&Path> =
+                        running.map(|open| open.opened.data.as_path()).collect();
+                    secondary::mark_restored(&self.home, &running)?;
+                }
+            }
         }
-        if !rolled_back {
-            return Ok(());
-        }
-        warn!(
-            "the disk was rolled back: no store takes writes until its members have confirmed that it is complete"
-        );
-        self.restored = true;
-        for open in self.open.values_mut() {
-            // Ignore the error: a stopped store is not in `running`, so it is marked on disk below.
-            let _ = open.opened.node.suspect_disk().await;
-            open.unsuspected = false;
-        }
-        self.node.suspect_disk().await?;
-        self.node
-            .command(Command::Cluster(cluster::Command::StandAside))
-            .await
-            .map_err(NodeError::from)?;
-        self.main_unsuspected = false;
-        let running = self.open.values().filter(|open| !open.opened.node.has_stopped());
-        let running: Vec<&Path> = running.map(|open| open.opened.data.as_path()).collect();
-        Ok(secondary::mark_restored(&self.home, &running)?)
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::procedures::barrier::{self, FileSystem};
 use quorate_volume_host::Live;
 use quorate_volume_host::helper::{Synced, Task};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -85,24 +86,43 @@ impl Syncer {
 
     /// Runs until a sync fails. `latest` receives the result of each.
     pub(super) async fn serve(&mut self, latest: &watch::Sender<Option<Synced>>) -> VolumeError {
-        let mut waiting = Vec::new();
-        let mut due = Instant::now();
-        loop {
-            // A timeout only means that no caller is waiting.
-            let _ = timeout_at(due, self.requests.recv_many(&mut waiting, MAX_WAITING)).await;
-            due = Instant::now() + INTERVAL;
-            match self.sync().await {
-                Ok(synced) => drop(latest.send_replace(Some(synced))),
-                Err(error) => return error,
-            }
-            // Their connections may have closed.
-            waiting.drain(..).for_each(|reply| _ = reply.send(()));
-        }
+        barrier::serve(&mut Serving { syncer: self, latest, due: Instant::now() }).await
     }
 
     /// Waits until the helper has exited, and so no longer uses the mount.
     pub(super) async fn stop(&mut self) -> Result<()> {
         let Some((child, _output)) = self.helper.take() else { return Ok(()) };
         helper::finish(child).await.map(drop)
+    }
+}
+
+struct Serving<'a> {
+    syncer: &'a mut Syncer,
+    latest: &'a watch::Sender<Option<Synced>>,
+    /// When the next regular sync begins.
+    due: Instant,
+}
+
+impl FileSystem for Serving<'_> {
+    type Error = VolumeError;
+    type Reply = oneshot::Sender<()>;
+
+    async fn take_replies(&mut self) -> Vec<Self::Reply> {
+        let mut waiting = Vec::new();
+        // A timeout only means that no caller is waiting.
+        let _ =
+            timeout_at(self.due, self.syncer.requests.recv_many(&mut waiting, MAX_WAITING)).await;
+        waiting
+    }
+
+    async fn sync(&mut self) -> Result<()> {
+        self.due = Instant::now() + INTERVAL;
+        self.latest.send_replace(Some(self.syncer.sync().await?));
+        Ok(())
+    }
+
+    fn release(&mut self, reply: Self::Reply) {
+        // Its connection may have closed.
+        let _ = reply.send(());
     }
 }
