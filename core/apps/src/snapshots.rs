@@ -150,6 +150,15 @@ pub struct Stored {
     pub has_stores: bool,
 }
 
+impl Stored {
+    /// Returns the time up to which it and its increments have the commits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reaches_ms(&self) -> u64 {
+        self.shipped_ms.unwrap_or(self.created_ms)
+    }
+}
+
 /// What [`Snapshots::prune`] deletes, by id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pruning {

@@ -8,6 +8,7 @@
 //! - [`Registry`] reads and writes the records of applications.
 //! - [`lifecycle`] starts and stops an application.
 //! - [`restore`] replaces its databases, while a [`mark`] keeps it from starting.
+//! - [`backup`] ships its snapshots and increments, and deletes the expired ones.
 //! - [`release`] runs its release command, and [`jobs`] its scheduled commands.
 //! - [`certificates`] orders the ingress's certificates, and [`secrets`] passes secrets on to other nodes.
 //! - [`zones`] links the application to other clusters, and unlinks it.
@@ -22,6 +23,7 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod backup;
 pub mod certificates;
 mod error;
 pub mod jobs;

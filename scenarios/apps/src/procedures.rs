@@ -1,5 +1,8 @@
 //! Restores, releases, jobs and the other procedures, interleaved and cut at any step.
 
+mod backups_parts;
+mod backups_retention;
+mod backups_shipping;
 mod certificates;
 mod jobs;
 mod new_node;
@@ -15,12 +18,15 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
     procedure_jobs "the instances of a pool share a job, while they crash and their requests fail" ["ran"];
     procedure_ingress "nodes order a certificate and pass a secret on, while they crash and their requests fail" ["issued"];
     procedure_records "applications are linked to zones, taken over and removed, and a new node's restore is interrupted" [];
+    procedure_shipping "a primary ships snapshots and increments, while uploads fail or arrive late, it restarts, and the location is emptied" ["shipped", "upload failed"];
+    procedure_retention "retention runs while primaries and an operator store snapshots and increments" ["snapshot deleted"];
+    procedure_backup_parts "a backup copies databases from replicas that fail in the middle" ["complete", "incomplete"];
 };
 
 fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
@@ -41,4 +47,16 @@ fn procedure_ingress(seed: u64) -> (Functions, Plan<Case>) {
 
 fn procedure_records(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, |rng, _| records::check(rng).and_then(|()| new_node::check(rng)), 20)
+}
+
+fn procedure_shipping(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, backups_shipping::check, 4)
+}
+
+fn procedure_retention(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, backups_retention::check, 2)
+}
+
+fn procedure_backup_parts(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, backups_parts::check, 20)
 }

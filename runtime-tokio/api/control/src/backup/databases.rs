@@ -7,6 +7,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_app_host::Damage;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::{Baseline, find_corruption};
@@ -15,6 +16,7 @@ use quorate_core::apps::record::View;
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_core::procedures::backup::parts::{Copied, Export, Message, Offer, Source};
 use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::task;
 use serde::{Deserialize, Serialize};
@@ -27,8 +29,8 @@ use super::support::{PIECE_BYTES, backups, blocking, reply, send_bytes};
 use crate::backup_state::TEMPORARY;
 use crate::hosted::{Hosted, Replies};
 use crate::lines;
-use crate::protocol::Failure;
 use crate::protocol::backup::BackupAnswer;
+use crate::protocol::{Code, Failure};
 
 const ROOM: &str = "database-snapshot";
 /// Maximum number of snapshots served concurrently. Further requests wait.
@@ -37,9 +39,6 @@ const MAX_SERVING: usize = 4;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Maximum time a snapshot transfer may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// Number of rounds in which every replica of a database is tried, and the pause between rounds.
-/// The pauses allow for a failover.
-const ROUNDS: (usize, Duration) = (3, Duration::from_secs(2));
 /// Time in which a small file that was closed without an fsync reaches the file archive.
 const CAPTURE_DELAY: Duration = Duration::from_millis(1_200);
 
@@ -76,18 +75,8 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
             reply(replies, BackupAnswer::Note { text }).await?;
         }
         for name in record.definition.copy_order().collect::<Vec<_>>() {
-            let Err(why) = from_any_replica(hosted, view, (app, name), replies).await? else {
-                continue;
-            };
-            let answer = match view.synced(app, name) {
-                Some(_) => {
-                    BackupAnswer::Missing { what: format!("database `{name}` of `{app}`: {why}") }
-                }
-                None => BackupAnswer::Note {
-                    text: format!("`{app}` has never run with its database `{name}`"),
-                },
-            };
-            reply(replies, answer).await?;
+            let export = DatabaseExport { hosted, app, name, replies };
+            export.source(view).copy_or_report(&export).await?;
         }
     }
     Ok(())
@@ -105,94 +94,108 @@ fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Optio
     (!why.is_empty()).then(|| format!("the backup has only the replicated files of `{app}`: {why}"))
 }
 
-/// Exports a database from the first replica that delivers it. The outer error aborts the export;
-/// the inner error explains why every replica failed. Returns the baseline of a local copy.
+/// Exports a database from the first replica that delivers it.
 pub(super) async fn from_any_replica(
     hosted: &Hosted,
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
-) -> Result<Result<Option<Baseline>, String>, Failure> {
-    let replicas = Replicas::of(view, app, name);
-    let nodes = replicas.backup_sources(hosted.node.id());
-    let mut reasons = Vec::new();
-    for round in 0..if replicas.primary().is_some() { ROUNDS.0 } else { 1 } {
-        if round > 0 {
-            tokio::time::sleep(ROUNDS.1).await;
+) -> Result<Copied<Baseline>, Failure> {
+    let export = DatabaseExport { hosted, app, name, replies };
+    export.source(view).copy_from_any(&export).await
+}
+
+struct DatabaseExport<'a> {
+    hosted: &'a Hosted,
+    app: &'a Name,
+    name: &'a Name,
+    replies: &'a Replies,
+}
+
+enum Transfer {
+    Local(Arc<File>),
+    Remote(BufReader<Stream>),
+}
+
+impl DatabaseExport<'_> {
+    fn source(&self, view: &View) -> Source<'_> {
+        let replicas = Replicas::of(view, self.app, self.name);
+        Source {
+            app: self.app,
+            name: self.name,
+            nodes: replicas.backup_sources(self.hosted.node.id()),
+            has_primary: replicas.primary().is_some(),
+            has_run: view.synced(self.app, self.name).is_some(),
         }
-        reasons.clear();
-        for node in nodes.clone() {
-            match from_replica(hosted, node, (app, name), replies).await {
-                Ok(Header { owners, corruption, baseline, .. }) => {
-                    let contents =
-                        Contents::Database { app: app.to_string(), name: name.to_string(), owners };
-                    reply(replies, BackupAnswer::PartEnd { contents, keys: 0 }).await?;
-                    // It is stored for salvage, but must not displace intact backups.
-                    if let Some(finding) = corruption {
-                        let what = format!(
-                            "an intact copy of database `{name}` of `{app}`, which is corrupt \
-                             ({finding})"
-                        );
-                        reply(replies, BackupAnswer::Missing { what }).await?;
-                    }
-                    return Ok(Ok(baseline));
-                }
-                Err(error) => reasons.push(format!("node {}: {error}", node.short())),
+    }
+
+    async fn request(&self, node: NodeId) -> io::Result<(Header, Transfer)> {
+        let DatabaseExport { hosted, app, name, .. } = *self;
+        if node == hosted.node.id() {
+            let (header, file) = snapshot(hosted, app, name).await?;
+            return Ok((header, Transfer::Local(file)));
+        }
+        let contacts = hosted.node.contacts().await.map_err(io::Error::other)?;
+        let contact = contacts.into_iter().find(|contact| contact.node == node);
+        let contact = contact.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        let streams = backups(hosted).map_err(|it| io::Error::other(it.message))?.streams();
+        let mut stream =
+            BufReader::new(streams.open(&format!("{}/{ROOM}", contact.address), node).await?);
+        lines::write(&mut stream, &(app, name)).await?;
+        stream.flush().await?;
+        let header: Option<Result<Header, String>> =
+            timeout(SNAPSHOT_TIMEOUT, lines::read(&mut stream)).await??;
+        let header = header
+            .unwrap_or_else(|| Err("it closed the connection; it may run an older version".into()));
+        Ok((header.map_err(io::Error::other)?, Transfer::Remote(stream)))
+    }
+}
+
+fn failed(error: impl ToString) -> Failure {
+    Failure::new(Code::Failed, error.to_string())
+}
+
+impl Export for DatabaseExport<'_> {
+    type Error = Failure;
+    type Contents = Contents;
+    type Baseline = Baseline;
+    type Transfer = Transfer;
+
+    async fn open(&self, node: NodeId) -> Result<(Offer<Contents, Baseline>, Transfer), Failure> {
+        let (header, transfer) = self.request(node).await.map_err(failed)?;
+        let Header { bytes, owners, corruption, baseline } = header;
+        let contents =
+            Contents::Database { app: self.app.to_string(), name: self.name.to_string(), owners };
+        Ok((Offer { bytes, contents, corruption, baseline }, transfer))
+    }
+
+    async fn read(&self, transfer: &mut Transfer, left: u64) -> Result<Option<Bytes>, Failure> {
+        match transfer {
+            Transfer::Local(file) => Ok(next_piece(file).await.map_err(failed)?.map(Bytes::from)),
+            Transfer::Remote(_) if left == 0 => Ok(None),
+            Transfer::Remote(stream) => {
+                let mut piece = vec![0; left.min(PIECE_BYTES as u64) as usize];
+                let read = timeout(STALL_TIMEOUT, stream.read_exact(&mut piece)).await;
+                read.map_err(io::Error::from).flatten().map_err(failed)?;
+                Ok(Some(piece.into()))
             }
         }
     }
-    Ok(Err(reasons.join("; ")))
-}
 
-async fn from_replica(
-    hosted: &Hosted,
-    node: NodeId,
-    (app, name): (&Name, &Name),
-    replies: &Replies,
-) -> io::Result<Header> {
-    let to_io_error = |failure: Failure| io::Error::other(failure.message);
-    let start = |bytes| {
-        let label = format!("database `{name}` of `{app}`");
-        reply(replies, BackupAnswer::PartStart { label, bytes })
-    };
-    start(None).await.map_err(to_io_error)?;
-    if node == hosted.node.id() {
-        let (header, file) = snapshot(hosted, app, name).await?;
-        start(Some(header.bytes)).await.map_err(to_io_error)?;
-        let mut sent = 0;
-        while let Some(piece) = next_piece(&file).await? {
-            sent += piece.len() as u64;
-            send_bytes(replies, piece.into()).await.map_err(to_io_error)?;
-        }
-        if sent != header.bytes {
-            return Err(io::Error::other(
-                "its replica has failed meanwhile: its log has the cause",
-            ));
-        }
-        return Ok(header);
+    async fn send(&self, message: Message<Contents>) -> Result<(), Failure> {
+        let answer = match message {
+            Message::Piece(piece) => return send_bytes(self.replies, piece).await,
+            Message::PartStart { label, bytes } => BackupAnswer::PartStart { label, bytes },
+            Message::PartEnd(contents) => BackupAnswer::PartEnd { contents, keys: 0 },
+            Message::Missing(what) => BackupAnswer::Missing { what },
+            Message::Note(text) => BackupAnswer::Note { text },
+        };
+        reply(self.replies, answer).await
     }
-    let contacts = hosted.node.contacts().await.map_err(io::Error::other)?;
-    let contact = contacts.into_iter().find(|contact| contact.node == node);
-    let contact = contact.ok_or_else(|| io::Error::other("its address is unknown"))?;
-    let streams = backups(hosted).map_err(to_io_error)?.streams();
-    let mut stream =
-        BufReader::new(streams.open(&format!("{}/{ROOM}", contact.address), node).await?);
-    lines::write(&mut stream, &(app, name)).await?;
-    stream.flush().await?;
-    let header: Option<Result<Header, String>> =
-        timeout(SNAPSHOT_TIMEOUT, lines::read(&mut stream)).await??;
-    let header = header
-        .unwrap_or_else(|| Err("it closed the connection; it may run an older version".into()));
-    let header = header.map_err(io::Error::other)?;
-    start(Some(header.bytes)).await.map_err(to_io_error)?;
-    let mut left = header.bytes;
-    while left > 0 {
-        let mut piece = vec![0; left.min(PIECE_BYTES as u64) as usize];
-        timeout(STALL_TIMEOUT, stream.read_exact(&mut piece)).await??;
-        left -= piece.len() as u64;
-        send_bytes(replies, piece.into()).await.map_err(to_io_error)?;
+
+    async fn sleep(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
     }
-    Ok(header)
 }
 
 /// Takes a snapshot of the local replica. The file is already unlinked, so nothing is left behind.

@@ -8,8 +8,10 @@ use std::pin::pin;
 
 use futures_util::TryStreamExt;
 use quorate_app_host::SnapshotFile;
-use quorate_backup::{Contents, Error, Listing, Manifest, Repository};
+use quorate_backup::{Collected, Contents, Error, Listing, Manifest, Repository};
 use quorate_core::apps::snapshots::{Stored, newest, restore_base};
+use quorate_core::procedures::backup::location::{Location, describe_chains};
+use quorate_core::repository::Standing;
 use tempfile::TempDir;
 
 use super::scratch::{give_directory_to_node, give_to_node};
@@ -18,23 +20,54 @@ use crate::backup_state::TEMPORARY;
 use crate::protocol::backup::{BackupDoc, IncrementsDoc};
 use crate::protocol::{Code, Failure};
 
+/// The snapshots in a repository, with their increments.
+pub(super) struct Chains<'a>(pub(super) &'a Repository);
+
+impl Location for Chains<'_> {
+    type Error = Error;
+    type Manifest = Manifest;
+    type Deleted = Collected;
+
+    fn summary(manifest: &Manifest) -> Stored {
+        Stored::from(&BackupDoc::from(manifest))
+    }
+
+    async fn list(&self) -> Result<(Vec<Manifest>, Vec<String>), Error> {
+        self.0.list().await.map(|it| (it.backups, it.damaged))
+    }
+
+    async fn last_increments(&self) -> Result<BTreeMap<String, u64>, Error> {
+        self.0.last_increments().await
+    }
+
+    async fn increment_ms(&self, id: &str, number: u64) -> Result<Option<u64>, Error> {
+        match self.0.increment(id, number).await {
+            Err(Error::Damaged(_)) => Ok(None),
+            read => read.map(|it| Some(it.at_ms)),
+        }
+    }
+
+    async fn standings(&self, all: &[Manifest], own: &Manifest) -> Result<Vec<Standing>, Error> {
+        self.0.standings(all, own).await
+    }
+
+    async fn delete_increments(&self, ids: &[String]) -> Result<(), Error> {
+        self.0.delete_increments(ids).await
+    }
+
+    async fn delete(&self, ids: Vec<String>) -> Result<Collected, Error> {
+        self.0.delete(ids).await
+    }
+}
+
 /// Returns the summary of each readable backup, with its increments.
 pub async fn describe(repository: &Repository, all: &Listing) -> Result<Vec<BackupDoc>, Failure> {
-    let (last, mut described) = (repository.last_increments().await.map_err(failure)?, Vec::new());
-    for manifest in &all.backups {
-        let mut doc = BackupDoc::from(manifest);
-        if let Some(&count) = last.get(&manifest.id) {
-            let until_ms = match repository.increment(&manifest.id, count).await {
-                Ok(increment) => increment.at_ms,
-                // A restore reports it, and must not prefer an older backup instead.
-                Err(Error::Damaged(_)) => manifest.origin.created_ms,
-                Err(error) => return Err(failure(error)),
-            };
-            doc.increments = Some(IncrementsDoc { count, until_ms });
-        }
-        described.push(doc);
-    }
-    Ok(described)
+    let chains = describe_chains(&Chains(repository), &all.backups).await.map_err(failure)?;
+    let described = all.backups.iter().zip(chains).map(|(manifest, (stored, count))| {
+        let increments = stored.shipped_ms.map(|until_ms| IncrementsDoc { count, until_ms });
+        BackupDoc { increments, ..BackupDoc::from(manifest) }
+    });
+    Ok(described.collect())
 }
 
 /// Returns the backup that leads to the newest data, with its increments.

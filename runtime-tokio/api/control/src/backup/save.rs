@@ -1,6 +1,7 @@
 //! Stores the replies of an export as a backup.
 
-use quorate_backup::{Committed, Contents, Origin, Retention, Writer};
+use quorate_backup::{Committed, Contents, Error, Origin, Retention, Writer};
+use quorate_core::procedures::backup::parts::{Message, PartWriter, Receiver};
 use tokio::sync::mpsc;
 
 use super::support::failure;
@@ -8,38 +9,45 @@ use crate::hosted::{REPLY_QUEUE, Replies};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure, Reply};
 
-/// Maximum number of missing items listed in a manifest. Further items are only counted.
-const MAX_MISSING: usize = 100;
+#[derive(Debug)]
+struct Parts(Writer);
+
+impl PartWriter for Parts {
+    type Error = Error;
+    /// With the number of keys.
+    type Contents = (Contents, u64);
+
+    async fn write(&mut self, piece: &[u8]) -> Result<(), Error> {
+        self.0.write(piece).await
+    }
+
+    async fn discard_part(&mut self) -> Result<(), Error> {
+        self.0.discard_part().await
+    }
+
+    async fn finish_part(&mut self, (contents, keys): (Contents, u64)) -> Result<(), Error> {
+        self.0.finish_part(contents, keys).await
+    }
+}
 
 /// A backup that is being stored.
 #[derive(Debug)]
 pub struct Saver {
-    writer: Writer,
+    parts: Parts,
     origin: Option<Origin>,
-    missing: Vec<String>,
-    more_missing: usize,
-    notes: Vec<String>,
-    /// The current part's description, the bytes received of it, and its length if that is known.
-    progress: (String, u64, Option<u64>),
+    receiver: Receiver,
 }
 
 impl Saver {
     pub fn new(writer: Writer) -> Saver {
-        let (missing, notes) = (Vec::new(), Vec::new());
-        Saver {
-            writer,
-            origin: None,
-            missing,
-            more_missing: 0,
-            notes,
-            progress: Default::default(),
-        }
+        Saver { parts: Parts(writer), origin: None, receiver: Receiver::default() }
     }
 
     /// Returns the current part's description, the number of bytes received, and its total length
     /// if known.
     pub fn progress(&self) -> (&str, u64, Option<u64>) {
-        (&self.progress.0, self.progress.1, self.progress.2)
+        let (label, received, total) = &self.receiver.progress;
+        (label, *received, *total)
     }
 
     /// Processes all replies of an export that runs in this process.
@@ -60,36 +68,30 @@ impl Saver {
     /// Processes the next reply to
     /// [`BackupAsk::Export`](crate::protocol::backup::BackupAsk::Export).
     pub async fn take(&mut self, reply: Reply) -> Result<(), Failure> {
-        match reply {
-            Reply::Piece { piece, .. } => {
-                self.progress.1 += piece.len() as u64;
-                self.writer.write(&piece).await.map_err(failure)?;
-            }
+        let message = match reply {
+            Reply::Piece { piece, .. } => Message::Piece(piece),
             Reply::Backup(BackupAnswer::Exporting(origin)) => {
-                self.writer.check_replaces(&origin).await.map_err(failure)?;
+                self.parts.0.check_replaces(&origin).await.map_err(failure)?;
                 self.origin = Some(origin);
+                return Ok(());
             }
             Reply::Backup(BackupAnswer::PartStart { label, bytes }) => {
-                self.progress = (label, 0, bytes);
-                self.writer.discard_part().await.map_err(failure)?;
+                Message::PartStart { label, bytes }
             }
             Reply::Backup(BackupAnswer::PartEnd { contents, keys }) => {
                 if let Contents::Store { name, newcomers_read_all: Some(_), .. } = &contents
-                    && !self.writer.is_encrypted()
+                    && !self.parts.0.is_encrypted()
                 {
-                    self.notes
-                        .push(format!("store `{name}` is encrypted, but this backup of it is not"));
+                    let note = format!("store `{name}` is encrypted, but this backup of it is not");
+                    self.receiver.notes.push(note);
                 }
-                self.writer.finish_part(contents, keys).await.map_err(failure)?;
+                Message::PartEnd((contents, keys))
             }
-            Reply::Backup(BackupAnswer::Missing { what }) if self.missing.len() < MAX_MISSING => {
-                self.missing.push(what);
-            }
-            Reply::Backup(BackupAnswer::Missing { .. }) => self.more_missing += 1,
-            Reply::Backup(BackupAnswer::Note { text }) => self.notes.push(text),
+            Reply::Backup(BackupAnswer::Missing { what }) => Message::Missing(what),
+            Reply::Backup(BackupAnswer::Note { text }) => Message::Note(text),
             _ => return Err(Failure::new(Code::Failed, "the node sent an unexpected reply")),
-        }
-        Ok(())
+        };
+        self.receiver.receive(&mut self.parts, message).await.map_err(failure)
     }
 
     /// Commits the backup after a successful export, then applies the retention policy.
@@ -100,20 +102,16 @@ impl Saver {
     ) -> Result<CreatedDoc, Failure> {
         let origin =
             self.origin.ok_or_else(|| Failure::new(Code::Failed, "the node sent nothing"))?;
-        if self.writer.drops_registry(&origin).await {
-            self.missing.push(
-                "the registry and the applications, which earlier backups at this location have. \
-                 Back up on a member of the cluster, or to a new location"
-                    .into(),
-            );
-        }
-        if self.more_missing > 0 {
-            self.missing.push(format!("{} more", self.more_missing));
-        }
-        self.writer.discard_part().await.map_err(failure)?;
-        let encrypted = self.writer.is_encrypted();
+        let omission = self.parts.0.drops_registry(&origin).await.then(|| {
+            "the registry and the applications, which earlier backups at this location have. \
+             Back up on a member of the cluster, or to a new location"
+                .to_owned()
+        });
+        let missing = self.receiver.end_export(&mut self.parts, omission).await.map_err(failure)?;
+        let Parts(writer) = self.parts;
+        let encrypted = writer.is_encrypted();
         let committed =
-            self.writer.commit(Origin { scheduled, ..origin }, self.missing, self.notes).await;
+            writer.commit(Origin { scheduled, ..origin }, missing, self.receiver.notes).await;
         let Committed { manifest, location, stored_bytes, repository } =
             committed.map_err(failure)?;
         let (deleted, retention_error) = match retention {

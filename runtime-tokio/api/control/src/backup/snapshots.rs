@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use quorate_app_host::Baseline;
 use quorate_app_host::registry::Registry;
-use quorate_backup::{Contents, Listing, Location, Origin, Passphrase, Repository, Writer};
+use quorate_backup::{Contents, Location, Origin, Passphrase, Repository, Writer};
 use quorate_core::apps::record::{Key, View};
-use quorate_core::apps::snapshots::{Pruning, Snapshots, Stored};
+use quorate_core::apps::snapshots::{Snapshots, Stored};
 use quorate_core::apps::words::Name;
+use quorate_core::procedures::backup::location::{Newest, find_newest, prune};
+use quorate_core::procedures::backup::parts::Copied;
 use quorate_core::procedures::mark::is_marked;
-use quorate_core::repository::expired;
 use quorate_runtime_tokio::node::cluster::Read;
 
 use super::databases::from_any_replica;
+use super::increments::Chains;
 use super::records::add_item;
 use super::save::Saver;
 use super::support::{self, cluster_failure, refused, reply, send_bytes};
@@ -22,7 +24,7 @@ use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies, blocking};
-use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
+use crate::protocol::backup::{BackupAnswer, CreatedDoc};
 use crate::protocol::{Code, Failure};
 
 /// The longest time for which a restore waits to list an application's snapshots.
@@ -89,30 +91,10 @@ impl Destination {
     }
 
     async fn try_prune(&self, created: &mut CreatedDoc) -> Result<(), Failure> {
-        let (repository, latest) = (self.open().await?, Stored::from(&created.backup));
-        let shipped = repository.last_increments().await.map_err(failure)?;
-        let Listing { backups, damaged } = repository.list().await.map_err(failure)?;
-        let all: Vec<_> = backups.iter().map(|it| Stored::from(&BackupDoc::from(it))).collect();
-        // A later snapshot's retention may have deleted it.
-        let Some(own) = all.iter().position(|it| it.id == latest.id) else { return Ok(()) };
-        let standings = repository.standings(&backups, &backups[own]).await.map_err(failure)?;
-        let position = |id: &String| all.iter().position(|it| it.id == *id);
-        let select = |kind: fn(Pruning) -> Vec<String>| -> Vec<String> {
-            let policy = |some: &[usize]| {
-                let some: Vec<Stored> = some.iter().map(|at| all[*at].clone()).collect();
-                let ids = kind(self.settings.prune(&latest, [], (&some, &[])));
-                ids.iter().filter_map(position).collect()
-            };
-            expired(&standings, own, policy).into_iter().map(|at| all[at].id.clone()).collect()
-        };
-        let mut increments =
-            self.settings.prune(&latest, shipped.into_keys(), (&all, &damaged)).increments;
-        increments.retain(|id| position(id).is_none());
-        increments.extend(select(|it| it.increments));
-        let expired = select(|it| it.snapshots);
-        repository.delete_increments(&increments).await.map_err(failure)?;
-        if !expired.is_empty() {
-            let collected = repository.delete(expired).await.map_err(failure)?;
+        let repository = self.open().await?;
+        let latest = Stored::from(&created.backup);
+        let pruned = prune(&Chains(&repository), &self.settings, &latest).await;
+        if let Some(collected) = pruned.map_err(failure)? {
             created.retention_error = collected.postponed.filter(|_| collected.is_blocked);
             created.deleted = collected.deleted;
         }
@@ -125,24 +107,23 @@ pub(super) fn location(settings: &Snapshots, name: &Name) -> String {
 }
 
 /// Returns the time up to which a snapshot and its increments have the commits.
-pub(super) fn shipped_ms(snapshot: &BackupDoc) -> u64 {
-    snapshot.increments.map_or(snapshot.created_ms, |it| it.until_ms)
+pub(super) fn shipped_ms(snapshot: &Stored) -> u64 {
+    snapshot.reaches_ms()
 }
 
 /// Returns the snapshot of an application that has the newest data. Fails if that may be a damaged one.
-pub(super) async fn newest(settings: Snapshots, name: Name) -> Result<Option<BackupDoc>, Failure> {
+pub(super) async fn newest(settings: Snapshots, name: Name) -> Result<Option<Stored>, Failure> {
     let lookup = async {
         let destination = off_runtime(move || Destination::at(settings, &name)).await?;
         let repository = match destination.open().await {
             Err(why) if why.code == Code::NotFound => return Ok(None),
             opened => opened?,
         };
-        let listing = repository.list().await.map_err(failure)?;
-        if let Some(id) = listing.damaged_latest() {
-            return Err(Failure::storage(format!("the latest, {id}, is damaged")));
+        match find_newest(&Chains(&repository)).await.map_err(failure)? {
+            Newest::Nowhere => Ok(None),
+            Newest::In(snapshot) => Ok(Some(snapshot)),
+            Newest::Damaged(id) => Err(Failure::storage(format!("the latest, {id}, is damaged"))),
         }
-        let all = increments::describe(&repository, &listing).await?;
-        Ok(all.into_iter().max_by_key(shipped_ms))
     };
     let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
     found.map_err(|_| Failure::new(Code::Storage, "their location does not answer"))?
@@ -252,13 +233,13 @@ async fn current(
     (app, name): (&Name, &Name),
     replies: &Replies,
 ) -> Result<Option<Baseline>, Failure> {
-    let copied = from_any_replica(hosted, view, (app, name), replies).await?;
-    copied.map_err(|why| {
-        Failure::new(
+    match from_any_replica(hosted, view, (app, name), replies).await? {
+        Copied::Delivered(baseline) => Ok(baseline),
+        Copied::Undelivered(why) => Err(Failure::new(
             Code::Failed,
             format!("no replica has delivered the database `{name}` of `{app}`: {why}"),
-        )
-    })
+        )),
+    }
 }
 
 pub(super) async fn list(hosted: &Hosted, name: &Name, replies: &Replies) -> Result<(), Failure> {
