@@ -6,7 +6,7 @@ use alloc::string::String;
 use core::fmt;
 
 use super::disk::Disk;
-use super::offline::{AtRest, FileFacts, at_rest, seal_of};
+use super::offline::{AtRest, FileFacts, at_rest, change_since, seal_of};
 use super::record::{OfflineChange, Phase, ReplicaRecord};
 
 /// Why a database cannot be migrated. It has not been changed.
@@ -32,10 +32,11 @@ impl fmt::Display for Unfit {
     }
 }
 
-/// A migration in progress. It has the record to return to if the file is put back.
+/// A migration in progress. It has the record to return to if the file is put back, and any change by hand
+/// that the record does not have yet.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
-pub struct Migration(ReplicaRecord);
+pub struct Migration(ReplicaRecord, Option<OfflineChange>);
 
 /// Verifies a stopped application's database, and records that it is about to change. After a crash from
 /// here on, a file that differs counts as replaced, so the operator is asked and it is never replicated unseen.
@@ -53,18 +54,20 @@ pub fn begin_migration(disk: &mut impl Disk) -> Result<Result<Migration, Unfit>,
         AtRest::Migrated(_) => return Ok(Err(Unfit::Edited)),
         AtRest::Unchanged(_) | AtRest::Unknown => return Ok(Err(Unfit::NotClosed)),
     };
-    let found =
-        if FileFacts::of(disk)?.fingerprint.is_some() { disk.checksum_at_rest()? } else { None };
+    let file = FileFacts::of(disk)?;
+    let found = if file.fingerprint.is_some() { disk.checksum_at_rest()? } else { None };
     if found != Some(expected) {
         return Ok(Err(Unfit::Damaged));
     }
     let mut begun =
         ReplicaRecord { change: Some(OfflineChange::Replaced), seal: None, ..record.clone() };
-    if let Phase::Closed(mark, _) = record.phase {
+    let mut earlier = None;
+    if let Phase::Closed(mark, closed) = record.phase {
         begun.phase = Phase::Following(mark);
+        earlier = record.seal.and(change_since(&closed, &file));
     }
     disk.write_record(&begun)?;
-    Ok(Ok(Migration(record)))
+    Ok(Ok(Migration(record, earlier)))
 }
 
 /// Records that the file, whichever it now is, is the result of a successful migration.
@@ -75,7 +78,7 @@ pub fn begin_migration(disk: &mut impl Disk) -> Result<Result<Migration, Unfit>,
 #[doc(hidden)]
 pub fn finish_migration(
     disk: &mut impl Disk,
-    Migration(mut record): Migration,
+    Migration(mut record, _): Migration,
 ) -> Result<(), String> {
     // A restored database has no log to continue.
     let is_migration = record.phase != Phase::Resetting;
@@ -98,7 +101,7 @@ pub fn finish_migration(
 #[doc(hidden)]
 pub fn undo_migration<D: Disk>(
     disk: &mut D,
-    Migration(mut record): Migration,
+    Migration(mut record, earlier): Migration,
     copy: &D::Name,
 ) -> Result<(), String> {
     disk.replace(copy)?;
@@ -109,7 +112,14 @@ pub fn undo_migration<D: Disk>(
     if let Some(seal) = &mut record.seal {
         seal.file = file;
     }
+    // The new file has no trace of the operator's commits, so they would pass for damage.
+    if let Some(OfflineChange::Edited { .. }) = earlier {
+        record.phase = Phase::IN_USE;
+        record.change = earlier;
+        record.lent = Some(file);
+    }
     if let Phase::Closed(_, closed) = &mut record.phase {
+        record.change = earlier.or(record.change);
         closed.file = file;
         disk.create_sentinel()?;
     }
