@@ -7,11 +7,11 @@
 //! - `sites` describes a deployment, and `plans` draws its faults and the operator's commands.
 //! - `system` plays the clients and the operator, and `ledger` records what users were promised.
 
-mod disk;
+pub(crate) mod disk;
 mod host;
 mod ledger;
 mod plans;
-mod replica;
+pub(crate) mod replica;
 mod sites;
 mod system;
 

@@ -5,9 +5,14 @@
 //! - If it reports that the directory did not settle, it has every entry that stayed in place.
 //! - An fsync returns only once the archive has what was written to its file, however large, and
 //!   under each of its names.
+//! - A commit writes only what has changed, and does not wait for large files that are still open.
+//!   What it leaves out is reported as pending.
 
 use quorate_core::machine::sorted::SortedSet;
 use quorate_core::replication::files::capture::{Change, Directories, Scope, Tracker};
+use quorate_core::replication::files::startup::{
+    is_own_generation, is_slow_to_extract, next_generation, rereads_all, restored_generation,
+};
 use quorate_core::replication::files::{Contents, Entry, Path, Stamp, Tree, join, split};
 use quorate_sim::{Rng, ensure, require};
 
@@ -31,6 +36,10 @@ struct FileSystem {
     busy_percent: u64,
     /// The inodes with writes that were neither closed nor fsynced.
     unsynced: SortedSet<(u64, u64)>,
+    /// Whether a file may have been left open since the last capture of all files.
+    has_written: bool,
+    /// The number of entries that captures have read.
+    reads: u64,
     has_hard_links: bool,
     clock_ns: i64,
     rng: Rng,
@@ -109,6 +118,7 @@ impl FileSystem {
         // A write through a memory mapping causes no notification, and leaves the stamp as it is.
         let is_mapped = tracker.is_some() && !self.has_hard_links && self.rng.one_in(4);
         self.clock_ns += 1;
+        self.has_written = true;
         for name in self.tree.values_mut().filter(|it| it.stamp.file == file) {
             name.contents = Contents::File(vec![[self.clock_ns as u8; 32]]);
             name.stamp.changed_ns = if is_mapped { name.stamp.changed_ns } else { self.clock_ns };
@@ -131,6 +141,20 @@ impl FileSystem {
         let file = entry.stamp.file;
         let is_open = self.unsynced.contains(&file);
         archive.get(path).is_some_and(|it| it == entry || is_open && it.stamp.file == file)
+    }
+
+    /// Checks a tracker that has seen every notification.
+    fn check_pending(&self, tracker: &Tracker, archive: &Tree) -> Result<(), String> {
+        let mut behind = self.tree.iter().filter(|(path, it)| archive.get(*path) != Some(it));
+        let promise = "a file that a capture has left out is pending";
+        if let Some((path, _)) =
+            behind.find(|it| !(tracker.is_pending(it.0) && tracker.has_pending()))
+        {
+            return ensure(false, promise, path.escape_ascii(), "nothing");
+        }
+        let is_pending = tracker.has_pending() || self.tree.keys().any(|it| tracker.is_pending(it));
+        let promise = "nothing is pending once all files are closed and captured";
+        ensure(!is_pending || self.has_written, promise, "nothing", "a path")
     }
 
     fn interleave(&mut self) {
@@ -158,6 +182,7 @@ impl Directories for FileSystem {
         has_changed: bool,
     ) -> Result<Option<Entry>, String> {
         self.interleave();
+        self.reads += 1;
         let Some(entry) = self.tree.get(path) else { return Ok(None) };
         let known =
             known.filter(|it| !has_changed && !it.is_directory() && it.stamp == entry.stamp);
@@ -181,6 +206,8 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         states: Vec::new(),
         busy_percent: 0,
         unsynced: SortedSet::new(),
+        has_written: false,
+        reads: 0,
         has_hard_links: rng.one_in(4),
         clock_ns: 0,
         rng: Rng::new(rng.next_u64()),
@@ -198,10 +225,14 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         }
         let scope = if rng.one_in(6) { Scope::All } else { Scope::Closed };
         files.unsynced.retain(|_| scope == Scope::Closed);
+        files.has_written &= scope == Scope::Closed;
         files.states = vec![files.tree.clone()];
         let capture = tracker.capture(&mut files, &archive, scope)?;
         let is_settled = capture.unsettled.is_none();
+        let is_concurrent = files.states.len() > 1;
         for (path, entry) in capture.entries {
+            let promise = "a capture writes only the entries that have changed";
+            ensure(archive.get(&path) != entry.as_ref(), promise, "a change", path.escape_ascii())?;
             let promise = "a capture that has not settled deletes nothing";
             ensure(is_settled || entry.is_some(), promise, "no deletion", path.escape_ascii())?;
             archive.remove(&path);
@@ -217,7 +248,9 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
                 "a capture has every file that was closed before the commit, or is being fsynced";
             require(promise, &Some(entry), &archive.get(path))?;
         }
-        let is_concurrent = files.states.len() > 1;
+        if !is_concurrent {
+            files.check_pending(&tracker, &archive)?;
+        }
         // Nor does a concurrent write conflict with the read of another name.
         if is_concurrent && (!is_settled || files.has_hard_links) {
             mark(UNSETTLED);
@@ -235,5 +268,49 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         )?;
         mark(if is_concurrent { CONCURRENT } else { "captured at rest" });
     }
-    Ok(())
+    check_open_file(&mut files)?;
+    check_start(rng)
+}
+
+/// Checks what a commit reads while one file is open and being written to.
+fn check_open_file(files: &mut FileSystem) -> Result<(), String> {
+    let open = join(ROOT, b"open");
+    let closed = join(ROOT, b"closed");
+    let mut entry = files.new_file();
+    entry.stamp.length = (4 << 20) - files.rng.below(2);
+    let is_large = entry.stamp.length == 4 << 20;
+    files.tree = [(ROOT.to_vec(), Entry::default()), (open.clone(), entry)].into();
+    files.busy_percent = 0;
+    files.queue.clear();
+    let archive = files.tree.clone();
+    let mut tracker = Tracker::new(vec![ROOT.to_vec()]);
+    tracker.capture(files, &archive, Scope::All)?;
+    let mut reads = |news: &[(&Path, Change)], scope| {
+        files.queue.extend(news.iter().map(|(path, change)| ((*path).clone(), *change)));
+        files.reads = 0;
+        tracker.capture(files, &archive, scope).map(|_| files.reads)
+    };
+    let promise = "a commit reads nothing unless a file was closed";
+    require(promise, &0, &reads(&[(&open, Change::Written)], Scope::Closed)?)?;
+    // A lower limit makes any two changes a scan of everything.
+    let found = reads(&[(&closed, Change::Entry)], Scope::Closed)?;
+    let promise = "a commit also reads an open file, unless that is large";
+    ensure(found == 2 - u64::from(is_large) || found > 2, promise, !is_large, found)
+}
+
+/// Checks what a node concludes from an archive's generation and size before a start.
+fn check_start(rng: &mut Rng) -> Result<(), String> {
+    let any = rng.next_u64().cast_signed();
+    let last = rng.any(&[0, -1, i64::MAX, any]);
+    let later = (0..=rng.below(4)).fold(last, |it, _| next_generation(it));
+    let found = [last, later, restored_generation(later)].map(|it| is_own_generation(last, it));
+    require("only a node's own transactions continue its directory", &[true, true, false], &found)?;
+    ensure(!is_own_generation(later, last), "an earlier archive is not continued", false, true)?;
+
+    let found = [(1, 1 << 20), (1, 1 << 30), (100_000, 0)].map(|it| is_slow_to_extract(it.0, it.1));
+    require("a standby extracts large archives in advance", &[false, true, true], &found)?;
+    let stamp = Stamp { length: 1 << 30, ..Stamp::default() };
+    let large = [(ROOT.to_vec(), Entry { stamp, ..Entry::default() })].into();
+    let found = [Tree::new(), large].map(|it| rereads_all(&it));
+    require("a start rereads only small directories", &[true, false], &found)
 }

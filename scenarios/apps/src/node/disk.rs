@@ -13,10 +13,12 @@ use quorate_core::replication::local::{
 use quorate_core::replication::{InSync, Record};
 use quorate_sim::Rng;
 
+mod details;
 pub(crate) mod pages;
 mod primitives;
 mod storage;
 
+pub(crate) use details::{Details, Setting};
 use pages::{Delta, PAGES, Pages, Sums, page_sum};
 use storage::{Directory, File, Storage};
 pub(crate) use storage::{DiskRecord, Owner};
@@ -94,6 +96,8 @@ pub(crate) struct Medium {
     pub(crate) lags: bool,
     /// Each node begins with the state files of the last release, and is upgraded at some restart.
     pub(crate) has_state_files: bool,
+    /// A file's fingerprint has its length and its schema's version. Without a length, no file is sealed.
+    pub(crate) has_metadata: bool,
 }
 
 /// The node's handle to the database file.
@@ -136,6 +140,8 @@ pub(crate) struct SimulatedDisk {
     has_found_damage: bool,
     /// The checksums of the file that was followed last.
     released: Option<Sums>,
+    pub(crate) setting: Setting,
+    pub(crate) details: Details,
 }
 
 fn error(kind: FileErrorKind, what: &str) -> FileError {
@@ -158,6 +164,8 @@ impl SimulatedDisk {
             failing_probe: (0, 0),
             has_found_damage: false,
             released: None,
+            setting: Setting::default(),
+            details: Details::default(),
         }
     }
 
@@ -206,6 +214,8 @@ impl SimulatedDisk {
             Some(log) => LogCondition::Intact(log.values().map(Record::promise).max().unwrap_or(0)),
         });
         circumstances.copied = directory.copied.clone().map(|set| (me, set));
+        circumstances.creates_directories = !self.setting.is_outside;
+        circumstances.is_new_application = self.setting.is_new_application;
         Ok(circumstances)
     }
 
@@ -309,6 +319,7 @@ impl SimulatedDisk {
     fn write_pages(&mut self, delta: Delta) -> Result<(), String> {
         for (index, page) in delta {
             self.io()?;
+            self.details.page_writes += 1;
             let handle = self.handle_mut();
             (handle.sums[index], handle.has_pages) = (page_sum(&page), true);
             if let Some(file) = &mut handle.unlinked {
@@ -404,6 +415,7 @@ impl SimulatedDisk {
     /// Commits a row to the closed file, as `sqlite3` does.
     pub(crate) fn commit_offline(&mut self, row: u32) {
         let Some(file) = &mut self.storage.file else { return };
+        file.checkpoint();
         file.wal = file.pages.insert(row).unwrap_or_default();
         file.has_sentinel = false;
         file.checkpoint();

@@ -16,6 +16,7 @@ use super::disk::pages::Pages;
 use super::disk::{DiskRecord, FileFault, Medium, SimulatedDisk};
 
 mod file;
+mod inspection;
 mod interface;
 mod lifecycle;
 mod network;
@@ -23,6 +24,7 @@ mod operations;
 mod standby;
 
 use file::Job;
+pub(crate) use inspection::Counters;
 use interface::{Caller, Held};
 pub(crate) use interface::{DatabaseCommand, DatabaseEvent, DatabaseMessage};
 use network::Transfer;
@@ -40,6 +42,10 @@ struct OpenReplica {
     file: Option<ReplicaFile>,
     /// The file's status after its last finished job.
     file_status: quorate_core::replication::local::FileStatus,
+    /// The status of the last `Notice::Status`.
+    notified: quorate_core::replication::local::FileStatus,
+    /// The file thread has waited for all records before this position to be durable.
+    awaited: u64,
     jobs: VecDeque<Job>,
     /// When the next job runs.
     job_at: Option<Time>,
@@ -105,6 +111,7 @@ pub(crate) struct SimulatedDatabase {
     standby: Option<StandbyFile>,
     status: Option<Status>,
     report: Option<ReportFlags>,
+    pub(crate) counters: Counters,
 }
 
 impl SimulatedDatabase {
@@ -134,6 +141,7 @@ impl SimulatedDatabase {
             standby: None,
             status: None,
             report: None,
+            counters: Counters::default(),
         }
     }
 

@@ -81,6 +81,11 @@ impl Pages {
         Pages(std::array::from_fn(|index| delta.get(&index).unwrap_or(&self.0[index]).clone()))
     }
 
+    /// Returns the database after a commit that inserts this row.
+    pub(crate) fn with_row(&self, row: u32) -> Pages {
+        self.with(&self.insert(row).unwrap_or_default())
+    }
+
     pub(super) fn corrupt(&mut self, index: usize) {
         self.0[index % PAGES] = [GARBAGE].into();
     }

@@ -13,7 +13,7 @@ use super::storage::{DiskRecord, File, Owner};
 use super::{Handle, LAST_PART, PATH, RECORD_PROBE, SimulatedDisk, error};
 
 /// Maximum number of quarantined files.
-const MAX_QUARANTINED: usize = 4;
+pub(super) const MAX_QUARANTINED: usize = 4;
 /// One change in this many is too large for a message.
 const LARGE_EVERY: u64 = 40;
 
@@ -138,14 +138,20 @@ impl Disk for SimulatedDisk {
         PATH.to_owned()
     }
 
+    fn location(&self) -> Option<String> {
+        self.setting.location.map(str::to_owned)
+    }
+
     fn exists(&self) -> bool {
         self.storage.file.is_some()
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
         self.check_probe(Some(Probe::Database))?;
-        let (inode, modified) = self.file()?.stamp();
-        Ok(Fingerprint { identity: (inode, 0), version: (0, modified), counters: [0; 2] })
+        let file = self.file()?;
+        let (length, schema) = if self.medium.has_metadata { file.metadata() } else { (0, 0) };
+        let version = (length, file.modified);
+        Ok(Fingerprint { identity: (file.inode, 0), version, counters: [0, schema] })
     }
 
     fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError> {
@@ -190,15 +196,18 @@ impl Disk for SimulatedDisk {
         Ok(())
     }
 
-    // The simulated disk has no parent directories and no owners.
     fn create_directories(&mut self) -> Result<(), String> {
         self.io()?;
+        self.details.has_made_directories = true;
         Ok(())
     }
 
-    fn apply_ownership(&mut self) {}
+    fn apply_ownership(&mut self) {
+        self.details.has_wrong_owner = false;
+    }
 
     fn copy_ownership(&mut self, _: &Pages) -> Result<(), String> {
+        self.details.is_owner_copied = true;
         Ok(())
     }
 
@@ -210,6 +219,7 @@ impl Disk for SimulatedDisk {
             self.read_file().inspect_err(|_| self.has_found_damage = true)?;
         } else {
             self.relink(Some(Pages::default()));
+            self.details.has_wrong_owner = true;
             self.handle = Some(Handle { stamp: Some(self.file()?.stamp()), ..Handle::default() });
         }
         Ok(())
@@ -223,12 +233,15 @@ impl Disk for SimulatedDisk {
         if !self.unlocked_database()?.wal.is_empty() {
             self.modify(File::checkpoint);
         }
+        self.details.whole_reads += 1;
         self.read_file().map(|()| true)
     }
 
     fn take_captured(&mut self) -> Result<bool, FileError> {
         let recent = self.file().map(|file| file.wal.clone()).unwrap_or_default();
+        let whole_reads = self.details.whole_reads;
         let is_taken = self.take()?;
+        self.details.whole_reads = whole_reads;
         if let Some((handle, known)) = self.handle.as_mut().zip(self.released) {
             let unread = (0..PAGES).filter(|index| !recent.contains_key(index));
             unread.for_each(|index| handle.sums[index] = known[index]);
@@ -266,6 +279,7 @@ impl Disk for SimulatedDisk {
 
     fn verify(&mut self) -> Result<(), FileError> {
         self.io()?;
+        self.details.whole_reads += 1;
         match self.open_file().pages.sums() == self.handle().sums {
             true => Ok(()),
             false => Err(error(FileErrorKind::Changed, "has changed")),
@@ -282,6 +296,7 @@ impl Disk for SimulatedDisk {
         if self.medium.is_large && index < LAST_PART {
             return Ok((0, Some(index + 1)));
         }
+        self.details.whole_reads += 1;
         self.gather(&[u64::MAX; PAGES]).map(|pages| (pages.len() as u64, None))
     }
 
@@ -315,6 +330,7 @@ impl Disk for SimulatedDisk {
     fn follow(&mut self, txid: u64) -> Result<(), FileError> {
         self.io()?;
         let is_trusted = self.handle().skips_verification && self.is_untouched();
+        self.details.whole_reads += u64::from(!is_trusted);
         let sums = self.handle.take().expect("the file is open").sums;
         self.sync_file();
         if self.unlocked_database()?.contents().sums() != sums && !is_trusted {
@@ -379,6 +395,7 @@ impl Disk for SimulatedDisk {
             self.sync(DiskRecord::Quarantine(old.clone()));
         }
         self.relink(Some(new.clone()));
+        self.details.has_wrong_owner = !std::mem::take(&mut self.details.is_owner_copied);
         Ok(old)
     }
 

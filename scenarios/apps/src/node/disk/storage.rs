@@ -32,6 +32,14 @@ impl File {
         (self.inode, self.modified)
     }
 
+    /// Returns the length, and the version of the schema, for which the database's origin stands.
+    pub(super) fn metadata(&self) -> (u64, u32) {
+        match *self.pages.0[0] {
+            [schema, rows] => (1 + 4 * u64::from(rows), schema),
+            _ => (u64::from(!self.pages.is_empty()), 0),
+        }
+    }
+
     pub(super) fn checkpoint(&mut self) {
         if !self.wal.is_empty() {
             (self.pages, self.wal) = (self.contents(), Delta::new());

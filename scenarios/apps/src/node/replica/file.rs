@@ -77,7 +77,9 @@ impl Host for SimulatedDatabase {
         query: impl FnOnce(&ReplicaMachine, &ReplicaLog) -> T + Send + 'static,
     ) -> Result<T, String> {
         self.disk.has_synced = true;
+        let logged = self.disk.next_position();
         let open = self.replica();
+        open.awaited = logged;
         Ok(query(&open.machine, &open.log))
     }
 
@@ -91,10 +93,21 @@ impl Host for SimulatedDatabase {
     }
 
     fn notify(&mut self, notice: Notice<Pages>) {
-        // The status is published when the job ends, and the other notices are only logged.
-        if let Notice::Applied(applied) = notice {
-            let obsolete = self.replica().log.trim(applied);
-            self.disk.forget(obsolete);
+        match notice {
+            Notice::Applied(applied) => {
+                let obsolete = self.replica().log.trim(applied);
+                self.disk.forget(obsolete);
+            }
+            // It is published when the job ends.
+            Notice::Status(status) => {
+                let before = std::mem::replace(&mut self.replica().notified, status.clone());
+                assert_ne!(before, status, "a status must be announced only when it changes");
+            }
+            Notice::Quarantined(_) => {
+                assert!(self.disk.is_pruned(), "only the last quarantined files may be retained");
+                self.counters.quarantines += 1;
+            }
+            Notice::UnsyncedCommits => self.counters.warnings += 1,
         }
     }
 }
@@ -148,6 +161,7 @@ impl SimulatedDatabase {
         };
         let (status, has_synced) = (file.status().clone(), self.disk.has_synced);
         let open = self.replica();
+        assert_eq!(open.notified, status, "each change of the status must be announced");
         if polls {
             open.poll_at = Some(now.after_us(file.poll_interval_us().max(MIN_POLL_INTERVAL_US)));
         }
@@ -163,8 +177,21 @@ impl SimulatedDatabase {
             Job::Open(mark, redo) => {
                 return file.start(self, mark, redo.into_iter()).map(Done::unless);
             }
-            Job::Record(position, record) => file.record(self, position, &record)?,
-            Job::Step(caller, job) => return Ok(Done::Step(caller, file.run(self, job)?)),
+            Job::Record(position, record) => {
+                let before = self.disk.details.page_writes;
+                file.record(self, position, &record)?;
+                // A crash keeps a prefix of the simulated writes, so it cannot show this mistake.
+                assert!(
+                    self.disk.details.page_writes == before || position < self.replica().awaited,
+                    "a change must be durable in the log before it is written to the file"
+                );
+            }
+            Job::Step(caller, job) => {
+                let before = self.disk.details.whole_reads;
+                let next = file.run(self, job)?;
+                self.counters.blocking_reads += self.disk.details.whole_reads - before;
+                return Ok(Done::Step(caller, next));
+            }
             Job::Fetch { ticket, from } if file.may_fetch().is_ok() => {
                 self.request_pages(ticket, from, false);
             }

@@ -144,6 +144,8 @@ impl SimulatedDatabase {
             log,
             progress: ReplicaProgress::default(),
             file: Some(file),
+            notified: file_status.clone(),
+            awaited: 0,
             file_status,
             jobs: [Job::Open(mark, redo)].into(),
             job_at: None,

@@ -141,6 +141,7 @@ impl SimulatedDatabase {
 
     pub(super) fn request_pages(&mut self, ticket: u64, from: NodeId, is_standby: bool) {
         self.end_transfer(None);
+        self.counters.transfers += 1;
         let (id, deadline) = (self.disk.rng.next_u64(), self.cx.now.after_ms(TRANSFER_TIMEOUT_MS));
         let (header, pages, sums) = (None, Delta::new(), self.disk.sums());
         self.transfer =
