@@ -12,6 +12,7 @@
 //! the incidents of one scenario.
 
 mod closed;
+mod crashes;
 mod damage;
 mod faults;
 mod history;
@@ -31,8 +32,9 @@ use quorate_sim::{Plan, Rng, scenarios};
 use crate::fuzz::{Case, Functions, Mark, repeated};
 use world::World;
 
-pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "replicas", Functions;
+pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "replicas", Functions;
     replica_faults "replicas start, commit, switch over, catch up and are restored, with power cuts and I/O errors at any step" [world::POWER_CUT];
+    replica_crashes "a primary loses power at each stage of a commit, and again while it recovers" [world::POWER_CUT];
     replica_closed "the file, log or record of a closed replica is damaged, deleted, replaced or moved" [verdict::TRUSTED, verdict::LOST];
     replica_migrations "a stopped application's database is migrated, restored, sealed and damaged" [verdict::MIGRATED, verdict::REFUSED];
     replica_damage "the file or log of an open replica is damaged, replaced or written to by hand" [verdict::LOST];
@@ -48,7 +50,7 @@ type Outcome<T = ()> = Result<T, String>;
 /// diverged. Only the snapshots in a log become frequent.
 const FIXED_LIMITS: &[&str] =
     &["MAX_TURNS", "WINDOW_BYTES", "WINDOW_CHANGES", "CHANGE_BYTES", "MAX_IN_FLIGHT_BYTES"];
-const CASES: u64 = 3;
+const CASES: u64 = 4;
 
 /// Runs one case: a first start, and up to `count` incidents.
 fn run(rng: &mut Rng, mark: Mark<'_>, count: u64, incident: fn(&mut World) -> Outcome) -> Outcome {
@@ -70,6 +72,10 @@ fn run(rng: &mut Rng, mark: Mark<'_>, count: u64, incident: fn(&mut World) -> Ou
 
 fn replica_faults(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, |rng, mark| run(rng, mark, 5, faults::incident), CASES)
+}
+
+fn replica_crashes(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, |rng, mark| run(rng, mark, 8, crashes::incident), CASES)
 }
 
 fn replica_closed(seed: u64) -> (Functions, Plan<Case>) {

@@ -38,8 +38,8 @@ struct FileSystem {
     unsynced: SortedSet<(u64, u64)>,
     /// Whether a file may have been left open since the last capture of all files.
     has_written: bool,
-    /// The number of entries that captures have read.
-    reads: u64,
+    /// The entries that captures have read.
+    reads: Vec<Path>,
     has_hard_links: bool,
     clock_ns: i64,
     rng: Rng,
@@ -182,7 +182,7 @@ impl Directories for FileSystem {
         has_changed: bool,
     ) -> Result<Option<Entry>, String> {
         self.interleave();
-        self.reads += 1;
+        self.reads.push(path.to_vec());
         let Some(entry) = self.tree.get(path) else { return Ok(None) };
         let known =
             known.filter(|it| !has_changed && !it.is_directory() && it.stamp == entry.stamp);
@@ -207,7 +207,7 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         busy_percent: 0,
         unsynced: SortedSet::new(),
         has_written: false,
-        reads: 0,
+        reads: Vec::new(),
         has_hard_links: rng.one_in(4),
         clock_ns: 0,
         rng: Rng::new(rng.next_u64()),
@@ -287,15 +287,16 @@ fn check_open_file(files: &mut FileSystem) -> Result<(), String> {
     tracker.capture(files, &archive, Scope::All)?;
     let mut reads = |news: &[(&Path, Change)], scope| {
         files.queue.extend(news.iter().map(|(path, change)| ((*path).clone(), *change)));
-        files.reads = 0;
-        tracker.capture(files, &archive, scope).map(|_| files.reads)
+        files.reads.clear();
+        tracker.capture(files, &archive, scope).map(|_| files.reads.clone())
     };
     let promise = "a commit reads nothing unless a file was closed";
-    require(promise, &0, &reads(&[(&open, Change::Written)], Scope::Closed)?)?;
+    require(promise, &Vec::new(), &reads(&[(&open, Change::Written)], Scope::Closed)?)?;
     // A lower limit makes any two changes a scan of everything.
     let found = reads(&[(&closed, Change::Entry)], Scope::Closed)?;
     let promise = "a commit also reads an open file, unless that is large";
-    ensure(found == 2 - u64::from(is_large) || found > 2, promise, !is_large, found)
+    let is_right = found.contains(&open) != is_large || found.contains(&ROOT.to_vec());
+    ensure(is_right, promise, !is_large, is_large)
 }
 
 /// Checks what a node concludes from an archive's generation and size before a start.

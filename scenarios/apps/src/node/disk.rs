@@ -98,6 +98,8 @@ pub(crate) struct Medium {
     pub(crate) has_state_files: bool,
     /// A file's fingerprint has its length and its schema's version. Without a length, no file is sealed.
     pub(crate) has_metadata: bool,
+    /// Many commits are too large for a message.
+    pub(crate) has_large_commits: bool,
 }
 
 /// The node's handle to the database file.

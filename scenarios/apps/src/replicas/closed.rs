@@ -1,7 +1,7 @@
 //! What happens to the files of a replica after its application was stopped, its node was shut down, or
 //! its power was cut.
 
-use quorate_core::replication::local::{self, AtRest, Unfit};
+use quorate_core::replication::local::{self, AtRest, Disk, Unfit};
 use quorate_sim::{ensure, require};
 
 use super::Outcome;
@@ -107,6 +107,11 @@ pub(super) fn end(world: &mut World, node: usize, ending: Ending) -> Outcome {
 pub(super) fn incident(world: &mut World) -> Outcome {
     world.begin();
     let node = world.any_node();
+    if node == world.primary && world.rng.one_in(3) {
+        // A former primary must not count as the last writer.
+        world.recover(node + 1)?;
+        world.begin();
+    }
     let ending = world.rng.any(&[Ending::Stopped, Ending::Shutdown, Ending::PowerCut]);
     let victim = Victim { node, ending, was_primary: node == world.primary };
     let tampering = world.rng.any(&TAMPERINGS);
@@ -119,6 +124,7 @@ pub(super) fn incident(world: &mut World) -> Outcome {
         None => (Tampering::Nothing, Verdict::Intact),
     };
     let after = world.contents(node);
+    let has_wal = world.database(node).files().has_wal();
     check_scrub(world, victim, tampering, &before)?;
     if tampering == Tampering::Image && verdict == Verdict::Intact {
         // The image counts as outdated once the replica has begun to open it.
@@ -127,8 +133,22 @@ pub(super) fn incident(world: &mut World) -> Outcome {
         world.judge(node, verdict)?;
     }
     check_alarms(world, node, tampering, verdict, token)?;
+    if tampering == Tampering::Nothing && ending != Ending::PowerCut && !world.is_disturbed {
+        let has_sentinel = world.database(node).files().has_sentinel();
+        ensure(!has_sentinel, "an open replica has no sentinel", "none", "one")?;
+    }
+    if has_wal && tampering == Tampering::Corrupted && verdict != Verdict::IntactOrLost {
+        let has_last =
+            before.rows().last().is_some_and(|row| world.database(node).rows().contains(row));
+        let promise = "a WAL is applied to a doubtful file only if there is no other replica";
+        require(promise, &world.is_single(), &has_last)?;
+    }
     if tampering == Tampering::Deleted && world.is_complete(&before) && world.rng.one_in(2) {
         world.is_over = false;
+        if world.is_single() {
+            // The takeover that it was asked for has begun a new history.
+            world.txid = 0;
+        }
         world.inject(node, FileFault::Replace(before));
         world.disturb(node, 8);
         let is_back =
@@ -143,7 +163,7 @@ pub(super) fn incident(world: &mut World) -> Outcome {
     world.recover(node)?;
     if matches!(tampering, Tampering::Migrated | Tampering::Replaced) && !world.is_single() {
         let is_unique = !after.rows().is_subset(&world.acknowledged);
-        if is_unique && ending != Ending::PowerCut {
+        if is_unique && ending != Ending::PowerCut && !after.is_corrupt() {
             world.check_quarantined(node, &after)?;
         }
     }
@@ -209,18 +229,19 @@ fn tamper(world: &mut World, victim: Victim, tampering: Tampering) -> Outcome<Op
             world.configure(node, |it| it.location = Some(location));
             (FileFault::Replace(world.contents(node)), Verdict::Intact)
         }
-        Tampering::Locked => return hold(world, node, 0).map(Some),
-        Tampering::Survived if was_primary && !is_closed => return hold(world, node, 3).map(Some),
+        Tampering::Locked => return hold(world, victim, 0).map(Some),
+        Tampering::Survived if was_primary && !is_closed => {
+            return hold(world, victim, 3).map(Some);
+        }
         Tampering::Deleted => (FileFault::Delete, Verdict::Absent),
         Tampering::Corrupted => {
             let page = world.rng.below(PAGES as u64) as usize;
             let damaged = Verdict::Damaged { is_edited: false };
-            // The log or the WAL may have a later version of the page, and a header has the counters.
+            // The log or the WAL may have a later version of the page.
             match page {
                 _ if !is_closed && page != PAGES - 1 => {
                     (FileFault::Corrupt(page), Verdict::IntactOrLost)
                 }
-                0 => (FileFault::Corrupt(1), damaged),
                 _ => (FileFault::Corrupt(page), damaged),
             }
         }
@@ -308,6 +329,11 @@ fn replace(world: &mut World, victim: Victim, tampering: Tampering) -> Option<Ve
             keeps_inode = world.rng.one_in(2);
             let fault = if keeps_inode { FileFault::Overwrite } else { FileFault::Replace };
             world.inject(node, fault(older));
+            if !world.is_single() && world.rng.one_in(3) {
+                // No operator has to decide about a corrupt file.
+                world.inject(node, FileFault::Corrupt(PAGES - 1));
+                return Some(Verdict::Damaged { is_edited: false });
+            }
         }
     }
     // The operator decides about a stopped application's file. Any other change to the program's file is damage.
@@ -317,7 +343,9 @@ fn replace(world: &mut World, victim: Victim, tampering: Tampering) -> Option<Ve
 
 /// Lets a process hold the file and commit this many rows, while the replica tries to open and the application
 /// is stopped.
-fn hold(world: &mut World, node: usize, rows: u32) -> Outcome<Verdict> {
+fn hold(world: &mut World, victim: Victim, rows: u32) -> Outcome<Verdict> {
+    let node = victim.node;
+    let is_the_programs = victim.was_primary && victim.ending == Ending::PowerCut;
     world.on_disk(node, |disk| disk.lock());
     for _ in 0..rows {
         let row = world.next_row();
@@ -327,8 +355,8 @@ fn hold(world: &mut World, node: usize, rows: u32) -> Outcome<Verdict> {
     world.open(node);
     let has_failed = world.run_until(LIMIT_MS, |it| it.nodes[node].alarms.failed);
     ensure(has_failed, "a replica does not open a file that is in use", "a failure", "none")?;
-    let is_follower = node != world.primary;
-    world.close(node, rows > 0 || is_follower);
+    // A program's own file would count as edited even without further commits.
+    world.close(node, rows > 0 || !is_the_programs);
     world.on_disk(node, |disk| disk.program_exits());
     let promise = "a file counts as edited if its program has outlived the application";
     require(promise, &(rows > 0), &local::is_edited(world.database(node).files()))?;

@@ -19,6 +19,8 @@ enum Reader {
     Peer,
     /// The program starts on the node, or starts again.
     Start,
+    /// The page is damaged after the takeover has verified it.
+    Attachment,
     /// The program stops.
     Stop,
 }
@@ -36,7 +38,14 @@ enum Damage {
 pub(super) fn incident(world: &mut World) -> Outcome {
     use Damage::{Corrupted, Deleted, Log, Overwritten, StrayWal, WrittenByHand};
     world.begin();
-    let readers = [Reader::Scrub, Reader::Backup, Reader::Peer, Reader::Start, Reader::Stop];
+    let readers = [
+        Reader::Scrub,
+        Reader::Backup,
+        Reader::Peer,
+        Reader::Start,
+        Reader::Attachment,
+        Reader::Stop,
+    ];
     let corrupted = Corrupted(world.rng.any(&readers));
     let all = [
         corrupted,
@@ -90,7 +99,13 @@ fn await_failure(world: &mut World, node: usize, limit_ms: u64, verdict: Verdict
 }
 
 fn corrupt(world: &mut World, node: usize, reader: Reader) -> Outcome {
-    // After a restore, a later commit may rewrite any page but this one.
+    if reader == Reader::Attachment {
+        world.stop()?;
+        world.token += 1;
+        world.primary = node;
+        world.perform(node, Operation::Lead(world.token))?;
+    }
+    // A later commit may rewrite any page but this one.
     world.inject(node, FileFault::Corrupt(PAGES - 1));
     let is_deferred = world.medium.is_large && !world.is_single();
     let was_primary = node == world.primary;
@@ -118,6 +133,11 @@ fn corrupt(world: &mut World, node: usize, reader: Reader) -> Outcome {
             ensure(is_deferred || started.is_err(), promise, "a failure", "a start")?;
             let promise = "a corrupt replica does not take the in-sync set over";
             ensure(is_deferred || world.registry == before, promise, "no write", "one")?;
+        }
+        Reader::Attachment => {
+            let attached = world.perform(node, Operation::Attach(world.token));
+            let promise = "a program starts with a corrupt page only if its database is large";
+            ensure(is_deferred || attached.is_err(), promise, "a failure", "a start")?;
         }
         Reader::Stop if was_primary => drop(world.stop()),
         Reader::Scrub | Reader::Stop => drop(world.act(node, |it| it.scrub())),
@@ -245,7 +265,7 @@ fn write_by_hand(world: &mut World) -> Outcome {
     if !is_cut_off {
         world.settle()?;
     }
-    world.wait_ms(2_600);
+    world.check_idle()?;
     world.acknowledged = world.database(node).rows();
     if world.rng.one_in(4) {
         return Ok(());

@@ -96,6 +96,9 @@ pub(super) fn incident(world: &mut World) -> Outcome {
         world.recover(victim)?;
     } else {
         world.settle()?;
+        if activity == Commits {
+            world.check_idle()?;
+        }
         let quarantines: u64 = world.nodes.iter().map(|it| it.database.counters.quarantines).sum();
         let promise = "only a replica that has diverged is quarantined";
         ensure(
@@ -178,6 +181,15 @@ fn reopening(world: &mut World, node: usize) -> Outcome {
     if !world.is_disturbed {
         let is_closed = world.database(node).is_closed_cleanly();
         ensure(is_closed, "a replica closes cleanly", "a record of that", "none")?;
+        world.wait_ms(20);
+        let is_acknowledged = world.result == Some(Ok(())) && world.nodes.len() == 2;
+        let has_row = world.database(node).rows().contains(&row);
+        ensure(
+            has_row || !is_acknowledged,
+            "a closed file has what it has acknowledged",
+            row,
+            "not",
+        )?;
     }
     if world.nodes.len() == 3 {
         world.work(6)?;
@@ -191,7 +203,9 @@ fn failover(world: &mut World, node: usize) -> Outcome<Outcome> {
     world.act(old, |it| it.files_mut().fill_quarantine());
     world.connect(old, false);
     let row = world.next_row();
-    if world.database(old).is_attached() {
+    let has_commit = world.rng.one_in(2);
+    world.result = None;
+    if has_commit && world.database(old).is_attached() {
         world.submit(old, |ticket| DatabaseCommand::Write { ticket, row });
     }
     world.wait_ms(600);
@@ -222,7 +236,9 @@ fn failover(world: &mut World, node: usize) -> Outcome<Outcome> {
         let attached = world.perform(old, Operation::Attach(world.token - 1));
         ensure(attached.is_err(), "only the primary starts a program", "a refusal", "a start")?;
         world.settle()?;
-        world.check_quarantined(old, &diverged)?;
+        if has_commit {
+            world.check_quarantined(old, &diverged)?;
+        }
     } else if started.is_ok() {
         let was_logged = world.database(old).rows().contains(&row) && world.nodes[old].boots == 1;
         world.wait_ms(3_000);

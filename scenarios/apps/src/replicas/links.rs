@@ -17,6 +17,7 @@ pub(super) const FETCH_US: u64 = 30_000;
 /// A snapshot follows at most this many records.
 const MAX_RECORDS: u64 = 1_000;
 
+#[derive(Clone)]
 pub(super) struct Replica {
     pub(super) machine: Replication,
     /// The delay of its links. A link has the longer delay of its two ends.

@@ -52,11 +52,15 @@ pub(super) fn incident(world: &mut World) -> Outcome {
     if world.rng.one_in(3) {
         stopped.install(world)?;
     }
+    let mut last = Step::Migration;
     for _ in 0..world.rng.below(5) {
         let mut step = world.rng.any(&[Step::ByHand, Step::Migration, Step::FailedMigration]);
         if stopped.proof == Proof::Nothing && !world.rng.one_in(3) {
             step = Step::Scrub;
+        } else if last == Step::Scrub && world.rng.one_in(2) {
+            step = Step::FailedMigration;
         }
+        last = step;
         world.tell(step);
         stopped.take(world, step)?;
         stopped.check(world)?;

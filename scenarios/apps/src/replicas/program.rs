@@ -1,6 +1,7 @@
 //! What a supervisor and its program do with the replicas, and what they may expect of them.
 
-use quorate_core::replication::local::{Disk, Operation, ReportFlags};
+use quorate_core::replication::ChangeId;
+use quorate_core::replication::local::{self, Operation, ReportFlags};
 use quorate_sim::{ensure, require};
 
 use super::Outcome;
@@ -28,6 +29,10 @@ impl World {
 
     pub(super) fn contents(&self, node: usize) -> Pages {
         self.database(node).contents().unwrap_or_default()
+    }
+
+    pub(super) fn last_change(&self, node: usize) -> Option<ChangeId> {
+        self.database(node).machine().map(|it| it.replication().stand())
     }
 
     pub(super) fn submit(&mut self, node: usize, command: impl FnOnce(u64) -> DatabaseCommand) {
@@ -85,6 +90,9 @@ impl World {
         if started.is_ok() {
             let promise = "a program starts with every acknowledged row";
             self.check_complete(promise, &self.contents(node))?;
+            // Otherwise a replica that receives only this state would later count as diverged.
+            let has_token = self.last_change(node).is_none_or(|it| it.token > 0);
+            ensure(has_token, "a program starts from a state that has a token", "one", "none")?;
         }
         Ok(started)
     }
@@ -98,7 +106,11 @@ impl World {
     pub(super) fn stop(&mut self) -> Outcome {
         self.command(self.primary, DatabaseCommand::ProgramExited);
         let flushed = self.perform(self.primary, Operation::Flush);
-        self.perform(self.primary, Operation::Detach).and(flushed)
+        self.perform(self.primary, Operation::Detach)?;
+        let machine = self.database(self.primary).machine();
+        let is_leading = machine.is_some_and(|it| it.replication().is_leading());
+        assert!(!is_leading, "a replica must resign when its program has stopped");
+        flushed
     }
 
     pub(super) fn commit(&mut self) -> Outcome {
@@ -108,6 +120,7 @@ impl World {
         }
         self.request(self.primary, |ticket| DatabaseCommand::Write { ticket, row })?;
         self.acknowledged = self.database(self.primary).rows();
+        self.txid = self.last_change(self.primary).map_or(0, |it| it.position.txid);
         Ok(())
     }
 
@@ -192,10 +205,25 @@ impl World {
         require(promise, &it.database.contents(), &it.durable.contents())?;
         let disk = it.database.files();
         ensure(disk.snapshots() <= 2, "a log is trimmed", "two snapshots", disk.snapshots())?;
+        ensure(!local::is_edited(disk), "an edit is forgotten once it is resolved", false, true)?;
         let promise = "the program's user owns the file";
-        ensure(self.is_disturbed || !disk.details.has_wrong_owner, promise, "that", "the node")?;
-        let promise = "the sentinel exists only while the replica is closed";
-        ensure(self.is_disturbed || !disk.has_sentinel(), promise, "none", "one")
+        ensure(self.is_disturbed || !disk.details.has_wrong_owner, promise, "that", "the node")
+    }
+
+    /// Checks that replicas in sync leave their disks alone while nothing is committed.
+    pub(super) fn check_idle(&mut self) -> Outcome {
+        let work = |world: &World| -> Vec<(u64, u64)> {
+            world
+                .nodes
+                .iter()
+                .map(|it| (it.writes, it.database.files().details.whole_reads))
+                .collect()
+        };
+        // A large file is still being verified.
+        self.wait_ms(3_000);
+        let before = work(self);
+        self.wait_ms(REST_MS);
+        require("an idle replica writes nothing, and does not read its file", &before, &work(self))
     }
 
     /// Begins an incident.

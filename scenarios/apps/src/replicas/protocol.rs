@@ -39,7 +39,7 @@ struct Drill {
 type Incident = (&'static str, fn(&mut Drill) -> Outcome);
 
 /// The first four also happen on slow links, where timeouts depend on the measured round trip.
-const INCIDENTS: [Incident; 14] = [
+const INCIDENTS: [Incident; 15] = [
     ("commits", Drill::commits),
     ("switchover", Drill::switchover),
     ("failover", Drill::failover),
@@ -53,6 +53,7 @@ const INCIDENTS: [Incident; 14] = [
     ("isolation", Drill::isolate),
     ("diverged replica", Drill::diverge),
     ("stale takeover", Drill::stale_takeover),
+    ("rolled-back member", Drill::roll_back),
     ("many peers", Drill::crowd),
 ];
 

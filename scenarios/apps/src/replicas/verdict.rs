@@ -90,6 +90,17 @@ impl World {
 
         let served = self.act(node, |it| it.serve()).ok_or("the power stays on")?;
         let backup = self.act(node, |it| it.back_up(false)).ok_or("the power stays on")?;
+        if !status.exists {
+            let why =
+                self.act(node, |it| it.back_up(true)).and_then(Result::err).unwrap_or_default();
+            let promise = "a backup says whether the file is missing or unusable";
+            ensure(
+                why.contains("does not exist") == report.absent && !why.is_empty(),
+                promise,
+                "that",
+                why,
+            )?;
+        }
         if !is_usable {
             let promise = "a lost replica gives its pages to no replica and no backup";
             ensure(served.is_err() && backup.is_err(), promise, "refusals", "pages")?;
@@ -110,6 +121,8 @@ impl World {
             self.is_over = !self.is_complete(&contents);
             return Ok(());
         }
+        let txid = position.map_or(0, |it| it.txid);
+        ensure(txid >= self.txid, "a trusted replica keeps its history", self.txid, txid)?;
         self.check_complete("a trusted replica has every acknowledged row", &contents)
     }
 
@@ -121,8 +134,9 @@ impl World {
         if self.is_single() || self.rng.one_in(3) {
             let primary = self.primary;
             self.token += 1;
-            let started = self.prepare(node);
-            ensure(started.is_err(), "a lost replica starts no program", "a refusal", "a start")?;
+            let why = self.prepare(node).err().unwrap_or_default();
+            let is_refused = !why.is_empty() && !why.contains("no answer");
+            ensure(is_refused, "a lost replica starts no program", "a refusal", why)?;
             let _ = self.perform(node, Operation::Detach);
             self.primary = primary;
         }

@@ -48,6 +48,7 @@ pub(super) struct Node {
     pub(super) report: Option<ReportFlags>,
     pub(super) alarms: Alarms,
     pub(super) boots: u64,
+    pub(super) writes: u64,
 }
 
 pub(super) struct World {
@@ -66,6 +67,8 @@ pub(super) struct World {
     pub(super) primary: usize,
     pub(super) last_row: u32,
     pub(super) acknowledged: SortedSet<u32>,
+    /// The number of the last acknowledged change.
+    pub(super) txid: u64,
     /// Whether a power cut or an I/O error was planned for this incident.
     pub(super) is_disturbed: bool,
     pub(super) has_io_errors: bool,
@@ -83,6 +86,7 @@ impl World {
             lags: rng.one_in(3),
             has_state_files: rng.one_in(6),
             has_metadata: true,
+            has_large_commits: false,
         };
         let setting =
             Setting { location: Some("a"), is_outside: rng.one_in(2), is_new_application: false };
@@ -101,6 +105,7 @@ impl World {
             report: None,
             alarms: Alarms::default(),
             boots: 0,
+            writes: 0,
         };
         let count = rng.any(&[1, 2, 2, 3]);
         let mut world = World {
@@ -116,6 +121,7 @@ impl World {
             token: 0,
             primary: 0,
             last_row: 0,
+            txid: 0,
             acknowledged: SortedSet::new(),
             is_disturbed: false,
             has_io_errors: false,
@@ -297,6 +303,7 @@ impl World {
                 Effect::Persist(record) => {
                     it.cut_after = it.cut_after.map(|left| left - 1);
                     it.unsynced.push(record);
+                    it.writes += 1;
                     it.sync_at.get_or_insert(self.now.after_us(entropy % FSYNC_US));
                 }
                 Effect::Send { to, message, waits: true } if it.sync_at.is_some() => {

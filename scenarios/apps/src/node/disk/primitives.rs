@@ -356,7 +356,8 @@ impl Disk for SimulatedDisk {
         let handle = self.handle_mut();
         wal.iter().for_each(|(index, page)| handle.sums[*index] = page_sum(page));
         handle.followed = handle.followed.map(|txid| txid + 1);
-        let body = if self.rng.below(LARGE_EVERY) == 0 { Vec::new() } else { encode(&wal) };
+        let every = if self.medium.has_large_commits { 3 } else { LARGE_EVERY };
+        let body = if self.rng.below(every) == 0 { Vec::new() } else { encode(&wal) };
         Ok(Some((self.captured(), body.into())))
     }
 

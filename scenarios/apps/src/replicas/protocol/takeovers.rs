@@ -156,6 +156,26 @@ impl Drill {
         require("only members decide a takeover", &expected, &self.links.machine(third).stand())
     }
 
+    /// A member has found changes in its file. They are adopted, unless its disk was rolled back before.
+    pub(super) fn roll_back(&mut self) -> Outcome {
+        let [node, third] = self.others();
+        let image = self.links.replicas[third].clone();
+        self.commit();
+        self.links.command(self.primary, Command::Resign);
+        let is_rolled_back = self.rng.one_in(2);
+        if is_rolled_back {
+            self.links.replicas[third] = image;
+        }
+        for _ in 0..=self.rng.below(3) {
+            self.links.change(third, Bytes::new());
+        }
+        let expected = self.links.machine(if is_rolled_back { node } else { third }).stand();
+        let most_us = self.takeover_us() + FETCH_US;
+        check_time("a takeover compares pages once", 0..=most_us, self.take_over(node))?;
+        let promise = "a member's changes are adopted exactly if it has every commit";
+        require(promise, &expected, &self.links.machine(node).stand())
+    }
+
     pub(super) fn crowd(&mut self) -> Outcome {
         let [node, _] = self.others();
         for up in [true, false] {
