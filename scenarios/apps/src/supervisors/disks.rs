@@ -154,6 +154,7 @@ fn full_everywhere(world: &mut World) -> Checked {
     world.crash(primary);
     world.within(TTL_MS + 1_000, "a full disk is better than no primary", |it| it.runs_in(0))?;
     world.nodes.iter_mut().for_each(|node| node.tasks.probes.clear());
+    world.wait(3_100)?;
     world.settle()
 }
 

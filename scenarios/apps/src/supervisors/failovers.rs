@@ -27,6 +27,8 @@ pub(super) const DRILLS: &[Check] = drills![
     fail_safe_failover,
     fail_safe_interrupted,
     changed_policy,
+    late_answer,
+    dead_endpoints,
 ];
 
 pub(super) const LEASE_ENDING: &str = "have renewed the application's lease";
@@ -75,8 +77,12 @@ fn lost_primary(world: &mut World) -> Checked {
     for node in world.members(0) {
         world.nodes[node].membership.trap(Fate::Refused, u64::MAX, writes_app);
     }
+    // Nor does the new primary repeat it.
+    world.members(1).into_iter().for_each(|node| world.nodes[node].link.is_mute = true);
     world.wait(7_000)?;
     world.nodes.iter_mut().for_each(|node| node.membership.remove_trap());
+    world.within(500, "a returning zone records the later claim", |it| !it.zone(0).owns())?;
+    world.nodes.iter_mut().for_each(|node| node.link.is_mute = false);
     world.settle()?;
     let later: u64 = world.members(0).iter().map(|it| world.nodes[*it].programs.starts).sum();
     require("a returning zone asks before it starts the program", &starts, &later)?;
@@ -118,7 +124,10 @@ fn returning_alone(world: &mut World) -> Checked {
     world.crash(0);
     world.wait(6_000)?;
     world.boot(0);
-    world.nodes[0].membership.trap(Fate::Refused, 2, is_get);
+    world.nodes[0].membership.trap(Fate::Refused, u64::MAX, is_get);
+    world.wait(500)?;
+    world.is_paced(0, 12)?;
+    world.nodes[0].membership.remove_trap();
     world.within(
         1_500,
         "a returning primary starts as soon as the others have answered",
@@ -131,8 +140,10 @@ fn returning_alone(world: &mut World) -> Checked {
     }
     world.wait(6_000)?;
     world.boot(0);
+    world.wait(1_000)?;
+    world.is_paced(0, 6)?;
     world.between(
-        5_000..=6_000,
+        2_000..=3_000,
         "it waits five seconds for a zone that does not answer",
         |it| it.runs_in(0),
     )?;
@@ -252,6 +263,9 @@ fn fail_safe_without_its_standby(world: &mut World) -> Checked {
     })?;
     world.warned(1, LEASE_ENDING)?;
     world.throughout(5_000, "and stays stopped", |it| !it.runs_in(0))?;
+    if let Some(holder) = world.placed(0).first() {
+        world.is_paced(*holder, 6)?;
+    }
     if world.rng.one_in(2) {
         let alone = Options { lease_expired: true, ..FORCED };
         require("it can continue alone", &Plan::WithoutLease, &preview(world, 0, alone, 100)?)?;
@@ -343,4 +357,34 @@ fn changed_policy(world: &mut World) -> Checked {
         &[world.nodes[0].programs.starts, world.runs_on(0).into()],
     )?;
     world.check_log()
+}
+
+fn late_answer(world: &mut World) -> Checked {
+    world.zones(&[1, 1], json!({}))?;
+    world.kill(0);
+    world.wait(7_000)?;
+    force(world, 1, 500)?;
+    world.kill(1);
+    world.boot(0);
+    world.wait(2_000)?;
+    world.nodes[1].link.is_mute = true;
+    world.boot(1);
+    world.within(1_000, "a returning zone asks again while it waits", |it| !it.zone(0).owns())?;
+    world.nodes[1].link.is_mute = false;
+    world.settle()
+}
+
+fn dead_endpoints(world: &mut World) -> Checked {
+    world.zones(&[1, 3], json!({}))?;
+    let survivor = 1 + world.rng.below(3) as usize;
+    world.nodes[survivor].link.is_mute = true;
+    (1..4).filter(|it| *it != survivor).for_each(|node| world.kill(node));
+    world.wait(50)?;
+    world.edit_zone(1, |zone| _ = zone.request_handover(true));
+    world.within(1_300, "a zone is reached through any of its nodes", |it| {
+        it.zone(0).gives.is_some()
+    })?;
+    world.kill(survivor);
+    world.wait(1_000)?;
+    world.is_paced(0, 5)
 }

@@ -25,6 +25,8 @@ pub(super) const DRILLS: &[Check] = drills![
     primary_shut_down,
     shut_down_with_a_slow_follower,
     shut_down_with_a_dead_follower,
+    rolled_back_source,
+    damaged_source,
 ];
 
 fn is_fetch(task: &Task) -> bool {
@@ -45,6 +47,17 @@ fn one_database(world: &mut World, sizes: &[usize]) -> Checked {
         sizes,
         json!({ "database": { "main": { "path": "a.db", "copies": sizes[0].min(2) } } }),
     )
+}
+
+/// Shuts the primary down so that its follower's next poll finds it leaving.
+fn shut_down_between_rounds(world: &mut World) -> Checked {
+    let is_inspection = |task: &Task| *task == Task::InspectStandby;
+    world.nodes[1].tasks.held = Some(is_inspection);
+    world.within(1_500, "a round begins", |it| it.nodes[1].tasks.is_running(is_inspection))?;
+    world.tell(0, Command::Stop);
+    world.wait(300)?;
+    world.nodes[1].tasks.held = None;
+    Ok(())
 }
 
 fn busy_primary(world: &mut World) -> Checked {
@@ -322,6 +335,7 @@ fn primary_shut_down(world: &mut World) -> Checked {
     if world.members(0).len() > 1 {
         // A standby's shutdown is not that of its zone.
         let standby = world.roles()[2];
+        world.prefer_source(standby)?;
         world.tell(standby, Command::Stop);
         world.within(1_300, "a standby does not wait for other zones", |it| {
             it.nodes[standby].is_shut_down
@@ -355,8 +369,8 @@ fn shut_down_with_a_slow_follower(world: &mut World) -> Checked {
     world.wait(1_000)?;
     let transfer_ms = world.rng.any(&[5_000, 20_000]);
     world.nodes[1].link.transfer_ms = transfer_ms;
-    world.tell(0, Command::Stop);
-    let range = if transfer_ms < 8_000 { 5_000..=6_000 } else { 8_000..=8_500 };
+    shut_down_between_rounds(world)?;
+    let range = if transfer_ms < 8_000 { 5_000..=6_000 } else { 7_700..=8_200 };
     world.between(range, "a shutdown waits up to eight seconds for a transfer", |it| {
         it.nodes[0].is_shut_down
     })?;
@@ -378,4 +392,32 @@ fn shut_down_with_a_dead_follower(world: &mut World) -> Checked {
         it.nodes[0].is_shut_down
     })?;
     world.settle()
+}
+
+fn rolled_back_source(world: &mut World) -> Checked {
+    one_database(world, &[1, 1])?;
+    let older = world.nodes[0].disk.head(&main());
+    world.wait(1_000)?;
+    world.ledger.is_idle = true;
+    world.wait(1_500)?;
+    shut_down_between_rounds(world)?;
+    world.nodes[0].disk.file(&main()).head = older;
+    let keeps = |it: &World| has_commits_before(it, 1, u64::MAX);
+    world.throughout(3_000, "a node without its quorum's backing rolls no standby back", keeps)
+}
+
+fn damaged_source(world: &mut World) -> Checked {
+    world.zones(&[1, 1], json!({ "zones": { "on_partition": "fail-safe" } }))?;
+    world.ledger.is_idle = true;
+    world.wait(1_500)?;
+    world.nodes[0].replicas.get_mut(&main()).expect("it is open").is_damaged = true;
+    world.wait(500)?;
+    world.nodes[0].disk.file(&main()).head = Some(world.ledger.append(None));
+    world.throughout(12_000, "a damaged replica is not copied", |it| {
+        has_commits_before(it, 1, u64::MAX)
+    })?;
+    world.check(
+        world.nodes[0].zone_lease > Some(world.now),
+        "without a witness, no zone could take the lease over",
+    )
 }

@@ -14,7 +14,7 @@ use quorate_core::supervisor::zones::promotion::{Options, Outcome};
 use quorate_sim::{ensure, require};
 use serde_json::{Value, json};
 
-use super::world::{Checked, PROMOTION, World, id, name, zone_id};
+use super::world::{Checked, Cost, PROMOTION, World, id, index, name, zone_id};
 
 pub(super) const SECRET: &str = "secret";
 /// The default TTL of an application's lease, in milliseconds.
@@ -64,6 +64,10 @@ pub(super) fn is_list(request: &ClientRequest) -> bool {
     matches!(request.request, Request::Query { query: Query::List { .. }, .. })
 }
 
+pub(super) fn is_campaign(request: &ClientRequest) -> bool {
+    matches!(request.request, Request::Change(Command::Campaign { .. }))
+}
+
 pub(super) fn is_promotion(request: &ClientRequest) -> bool {
     request.ticket >= PROMOTION
 }
@@ -106,6 +110,20 @@ impl World {
     ) -> Checked {
         let has_failed = self.run(ms, &|world| !holds(world))?;
         ensure(!has_failed, promise, format_args!("for {ms} ms"), "it has ended")
+    }
+
+    /// Watches a node whose requests keep failing for two seconds.
+    pub(super) fn is_paced(&mut self, node: usize, per_second: u64) -> Checked {
+        self.nodes[node].costs.clear();
+        self.wait(2_000)?;
+        let costs = [Cost::Read, Cost::Write, Cost::Greeting].map(|it| self.nodes[node].cost(it));
+        let count = costs.iter().sum::<u64>() / 2;
+        ensure(
+            count <= per_second,
+            "a request is repeated only after a pause",
+            format!("at most {per_second} a second"),
+            count,
+        )
     }
 
     pub(super) fn check(&self, holds: bool, promise: &str) -> Checked {
@@ -165,7 +183,7 @@ impl World {
 
     /// Returns the nodes on which the singleton is placed, in order.
     pub(super) fn placed(&self, zone: usize) -> Vec<usize> {
-        self.view(zone).table(&self.app).iter().map(|it| super::world::index(it.0)).collect()
+        self.view(zone).table(&self.app).iter().map(|it| index(it.0)).collect()
     }
 
     /// Returns the node that runs the singleton in the first zone, and its two standbys.
@@ -307,6 +325,21 @@ impl World {
         let sizes = self.rng.any(&[[1, 1], [1, 1], [3, 1], [1, 3]]);
         self.zones(&sizes, settings)?;
         Ok(self.nodes.len() - 1)
+    }
+
+    /// Makes the standby zone replicate from `source`, by keeping the other nodes away from it for a while.
+    pub(super) fn prefer_source(&mut self, source: usize) -> Checked {
+        self.sever(0, &[1]);
+        self.nodes[source].link.severed.clear();
+        self.wait(6_500)?;
+        self.sever(0, &[]);
+        Ok(())
+    }
+
+    /// Ends a node so that it refuses connections, without a word to anyone.
+    pub(super) fn kill(&mut self, node: usize) {
+        self.crash(node);
+        self.nodes[node].is_shut_down = true;
     }
 
     pub(super) fn crash_zone(&mut self, zone: usize) {

@@ -8,7 +8,9 @@ use quorate_sim::require;
 use serde_json::json;
 
 use super::drills;
-use super::operator::{FORCED, LOSSLESS, PREVIEW, is_get, is_list, is_promotion, writes_app};
+use super::operator::{
+    FORCED, LOSSLESS, PREVIEW, TTL_MS, is_get, is_list, is_promotion, main, writes_app,
+};
 use super::world::{Checked, Cost, Fate, World};
 use crate::fuzz::Check;
 
@@ -28,6 +30,10 @@ pub(super) const DRILLS: &[Check] = drills![
     earlier_version,
     taken_back,
     cut_off_operator,
+    last_commit_on_the_primary,
+    without_databases,
+    third_zone,
+    third_zone_follows,
 ];
 
 /// The time for a handover, with a `stop_within` of one second, in milliseconds.
@@ -272,7 +278,12 @@ fn earlier_version(world: &mut World) -> Checked {
     let is_refused =
         matches!(&outcome, Outcome::NotLossless(it) if it.plan == Plan::UnconfirmedHandover);
     world.check(is_refused, "a primary without proof allows no lossless switchover")?;
-    world.promote(1, FORCED, 0..=4_000, &Outcome::Promoted)?;
+    if world.rng.one_in(2) {
+        // The last confirmation is then too old to rely on.
+        world.stop()?;
+        world.wait(16_000)?;
+    }
+    world.promote(1, FORCED, 0..=7_000, &Outcome::Promoted)?;
     has_switched(world, 1)?;
     world.nodes[0].link.is_legacy = false;
     world.settle()
@@ -309,9 +320,75 @@ fn cut_off_operator(world: &mut World) -> Checked {
     let followers = world.followers(1);
     let node = (1..4).find(|it| !followers.contains(it)).expect("one node does not replicate");
     world.nodes[node].link.severed = vec![0];
+    require(
+        "`--lossless` relies on the followers",
+        &Plan::Handover,
+        &preview(world, node, LOSSLESS, 100)?,
+    )?;
     // Only this node is cut off, so `--yes` must not fail over.
     world.promote(node, FORCED, 21_000..=30_000, &Outcome::Promoted)?;
     world.nodes[node].link.severed.clear();
     has_switched(world, 1)?;
     world.settle()
+}
+
+fn last_commit_on_the_primary(world: &mut World) -> Checked {
+    world.zones(&[3, 1], json!({}))?;
+    let [primary, source, other] = world.roles();
+    world.prefer_source(source)?;
+    world.crash(other);
+    require(
+        "one node that answers is enough",
+        &Plan::Handover,
+        &preview(world, 3, PREVIEW, 1_200)?,
+    )?;
+    world.boot(other);
+    world.wait(TTL_MS + 1_000)?;
+    world.nodes[3].tasks.held = Some(|it| *it == Task::InspectStandby);
+    world.wait(1_100)?;
+    world.start_promotion(3, LOSSLESS);
+    world.within(2_500, "a requested handover stops the program", |it| !it.runs_in(0))?;
+    world.wait(500)?;
+    match world.rng.one_in(2) {
+        // The program has left a commit that only its own node has.
+        true => world.append(primary, &main()),
+        // That node has lost its file, so the others must not leave the handover to it.
+        false => world.nodes[primary].disk.file(&main()).head = None,
+    }
+    world.nodes[3].tasks.held = None;
+    world.ends_with(3, 0..=4_000, &Outcome::Promoted)?;
+    has_switched(world, 1)?;
+    world.settle()
+}
+
+fn without_databases(world: &mut World) -> Checked {
+    world.zones(&[1, 1], json!({ "database": {} }))?;
+    world.promote(1, LOSSLESS, 0..=2_500, &Outcome::Promoted)?;
+    has_switched(world, 1)?;
+    world.settle()
+}
+
+fn third_zone(world: &mut World) -> Checked {
+    world.zones(&[1, 1, 1], json!({}))?;
+    world.start_promotion(1, LOSSLESS);
+    let is_verifying = |it: &World| it.nodes[1].tasks.is_running(|it| *it == Task::VerifyStandby);
+    world.within(2_500, "the standby verifies its files", is_verifying)?;
+    // The old primary does not learn that the handover has completed.
+    world.sever(1, &[0]);
+    let handed_over_ms = world.wall_ms();
+    world.ends_with(1, 0..=500, &Outcome::Promoted)?;
+    has_switched(world, 1)?;
+    let is_honest = |it: &World| it.followed(2).is_some_and(|it| it.at_ms <= handed_over_ms);
+    world.throughout(
+        7_000,
+        "a zone that is handing over does not confirm another's replica",
+        is_honest,
+    )
+}
+
+fn third_zone_follows(world: &mut World) -> Checked {
+    world.zones(&[1, 1, 1], json!({}))?;
+    world.promote(1, LOSSLESS, 0..=2_500, &Outcome::Promoted)?;
+    world.wait(30_000)?;
+    require("PROBE", &None, &world.followed(2).map(|it| (it.claim, it.why.clone())))
 }

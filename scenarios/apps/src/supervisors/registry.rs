@@ -14,7 +14,7 @@ use quorate_sim::require;
 use serde_json::json;
 
 use super::drills;
-use super::operator::{TTL_MS, definition, is_list, writes, writes_app};
+use super::operator::{TTL_MS, definition, is_campaign, is_list, writes, writes_app};
 use super::world::{BROKEN, Checked, Cost, Fate, World, id, index, name};
 use crate::fuzz::Check;
 
@@ -32,6 +32,7 @@ pub(super) const DRILLS: &[Check] = drills![
     withdrawn_deploy,
     raced_deploy,
     ring,
+    refused_campaigns,
 ];
 
 fn placer(world: &World) -> Option<Holder> {
@@ -109,6 +110,11 @@ fn published(world: &mut World) -> Checked {
         world.between(range, promise, |it| it.nodes[node].published.contains(&id))?;
     }
     world.set_quorum(0, true);
+    world.wait(500)?;
+    world.check(
+        world.nodes[node].supervisor().view() == world.view(0),
+        "a node sees all that is published",
+    )?;
     world.settle()
 }
 
@@ -162,23 +168,24 @@ fn lagging_placer(world: &mut World) -> Checked {
     let first = placer(world).expect("there is a placer");
     let others: Vec<usize> = (0..3).filter(|it| id(*it) != first.node).collect();
     // They learn of the lock, but their copies of the registry lack the latest table.
-    others.iter().for_each(|node| world.set_lagging(*node, true));
     world.create(0, definition("web", json!({ "mode": "pool", "count": 1 })), None);
+    others.iter().for_each(|node| world.set_lagging(*node, true));
     world.wait(300)?;
     let table = world.view(0).placed(&name("web")).cloned();
     others
         .iter()
         .for_each(|node| world.end_watches(*node, &WatchUpdate::Ended(WatchEnd::TooMany), true));
+    world.crash(index(first.node));
     world.change(0, registry::Command::Revoke { lease: first.lease }).expect("the lease exists");
-    world.wait(500)?;
     let next = placer_node(world);
     world.nodes[next].membership.trap(Fate::Refused, u64::MAX, |it| writes(it, "/place"));
-    world.crash(index(first.node));
     let is_quiet = |it: &World| !it.nodes[next].membership.is_trapped;
     world.throughout(1_000, "a placer decides nothing before it has caught up", is_quiet)?;
     require("the table stays", &table.as_ref(), &world.view(0).placed(&name("web")))?;
     world.nodes[next].membership.remove_trap();
     others.iter().for_each(|node| world.set_lagging(*node, false));
+    world.wait(TTL_MS + 500)?;
+    world.recover(2_000)?;
     world.revive();
     world.recover(10_000)?;
     world.check_log()
@@ -246,7 +253,12 @@ fn working_deploy(world: &mut World) -> Checked {
     deploy(world, "V2")?;
     world.within(1_000, "a deploy starts its version", |it| phase(it) == Some(Phase::Starting))?;
     world.wait(100)?;
-    world.nodes[placer].membership.trap(Fate::Refused, 2, writes_app);
+    world.nodes[placer].membership.trap(Fate::Refused, u64::MAX, writes_app);
+    world.within(11_500, "a trial ends after `observe`", |it| {
+        it.nodes[placer].membership.is_trapped
+    })?;
+    world.is_paced(placer, 20)?;
+    world.nodes[placer].membership.remove_trap();
     world.nodes[placer].costs.clear();
     world.within(25_000, "a working version passes", |it| phase(it) == Some(Phase::Ready))?;
     world.check(
@@ -356,4 +368,13 @@ fn ring(world: &mut World) -> Checked {
         owned(it, &[0]) == PARTITIONS
     })?;
     world.check_log()
+}
+
+fn refused_campaigns(world: &mut World) -> Checked {
+    world.add_zone(1);
+    world.nodes[0].membership.trap(Fate::Refused, u64::MAX, is_campaign);
+    world.create(0, definition("shop", json!({})), None);
+    world.is_paced(0, 22)?;
+    world.nodes[0].membership.remove_trap();
+    world.settle()
 }

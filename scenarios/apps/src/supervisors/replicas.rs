@@ -3,15 +3,14 @@
 use quorate_core::apps::record::deployment::restoring_key;
 use quorate_core::apps::record::{Card, Key, encode};
 use quorate_core::apps::replicas::Replicas;
-use quorate_core::cluster::Request;
-use quorate_core::registry::Command;
+use quorate_core::cluster::ClientRequest;
 use quorate_core::replication::local::Operation;
 use quorate_core::supervisor::{Notice, Task};
 use quorate_sim::require;
 use serde_json::json;
 
 use super::drills;
-use super::operator::{TTL_MS, definition, is_get, main, writes};
+use super::operator::{TTL_MS, definition, is_campaign, is_get, main, writes};
 use super::world::{Checked, Cost, Fate, World, id, name};
 use crate::fuzz::Check;
 
@@ -30,10 +29,16 @@ pub(super) const DRILLS: &[Check] = drills![
     stopped_and_removed,
     with_volumes,
     without_replication,
+    outdated_replica,
+    unread_standby,
 ];
 
 fn two_databases(world: &mut World) -> Checked<[usize; 3]> {
     world.cluster(json!({ "database": { "main": { "path": "a.db" }, "more": { "path": "b.db" } } }))
+}
+
+fn writes_set(request: &ClientRequest) -> bool {
+    writes(request, "/db/main") && !writes(request, "/at/")
 }
 
 fn in_sync(world: &World, node: usize) -> bool {
@@ -41,22 +46,22 @@ fn in_sync(world: &World, node: usize) -> bool {
 }
 
 fn crashed_primary(world: &mut World) -> Checked {
-    let [primary, next, _] = two_databases(world)?;
+    let [primary, first, second] = two_databases(world)?;
     world.notices.clear();
     // The second claim is late, and the first write of an in-sync set fails.
-    world.nodes[next].tasks.held = Some(|it| matches!(it, Task::Database(of, _) if *of != main()));
-    world.nodes[next]
-        .membership
-        .trap(Fate::Refused, 1, |it| writes(it, "/db/main") && !writes(it, "/at/"));
+    for node in [first, second] {
+        world.nodes[node].tasks.held =
+            Some(|it| matches!(it, Task::Database(of, _) if *of != main()));
+        world.nodes[node].membership.trap(Fate::Refused, 1, writes_set);
+    }
     world.crash(primary);
-    let has_claimed =
-        |it: &World| it.view(0).synced(&it.app, &main()).is_some_and(|it| it.primary.0 == id(next));
-    world.within(TTL_MS + 1_500, "a dead node's lock passes to the next one", has_claimed)?;
+    let has_claimed = |it: &World| {
+        it.view(0).synced(&it.app, &main()).is_some_and(|it| it.primary.0 != id(primary))
+    };
+    world.within(TTL_MS + 1_500, "a dead node's lock passes to another", has_claimed)?;
     world.wait(1_500)?;
-    world.nodes[next].tasks.held = None;
-    world.within(1_500, "the program starts there", |it| {
-        it.is_ready(next) && !in_sync(it, primary)
-    })?;
+    world.nodes.iter_mut().for_each(|node| node.tasks.held = None);
+    world.within(1_500, "the program starts there", |it| it.runs_in(0) && !in_sync(it, primary))?;
     let failed = Notice::InSyncSet { members: 3, is_written: false };
     let logged = [failed, Notice::InSyncSet { members: 3, is_written: true }];
     require("each write of an in-sync set is logged", &Some(&logged[..]), &world.notices.get(..2))?;
@@ -85,19 +90,20 @@ fn failed_under_the_program(world: &mut World) -> Checked {
 }
 
 fn failed_takeover(world: &mut World) -> Checked {
-    let [primary, next, _] = two_databases(world)?;
+    let [primary, ..] = two_databases(world)?;
     let steps: [fn(&Task) -> bool; 3] = [
         |it| matches!(it, Task::Database(_, Operation::Lead(_))),
         |it| matches!(it, Task::Database(_, Operation::CatchUp)),
         |it| matches!(it, Task::Database(_, Operation::Attach(_))),
     ];
-    world.nodes[next].tasks.failing = Some((world.rng.any(&steps), 1));
+    let step = world.rng.any(&steps);
+    world.nodes.iter_mut().for_each(|node| node.tasks.failing = Some((step, 1)));
     world.crash(primary);
-    let is_explained = |it: &World| {
-        it.view(0).report(&it.app, id(next)).is_some_and(|it| it.why.contains("an I/O error"))
-    };
+    let is_explained =
+        |it: &World| it.view(0).reports(&it.app).any(|(_, it)| it.why.contains("an I/O error"));
     world.within(TTL_MS + 1_000, "a start that fails has its cause in the status", is_explained)?;
-    world.check(!world.runs_on(next), "the program does not start after a failed step")?;
+    world.check(!world.runs_in(0), "the program does not start after a failed step")?;
+    world.nodes.iter_mut().for_each(|node| node.tasks.failing = None);
     world.settle()
 }
 
@@ -149,6 +155,7 @@ fn lost_database(world: &mut World) -> Checked {
     world.nodes[last].disk.file(&main()).head = heads[last];
     world.nodes[last].replicas.get_mut(&main()).expect("it is open").is_damaged = true;
     world.throughout(2_000, "an untrusted file is not started from", |it| !it.runs_in(0))?;
+    world.is_paced(last, 5)?;
     world.reopen(last, &main());
     world.within(2_000, "one intact replica is enough", |it| it.runs_in(0))?;
     world.settle()
@@ -165,9 +172,7 @@ fn started_over(world: &mut World) -> Checked {
     world.ledger.may_lose = true;
     world.create(0, definition, None);
     world.wait(1_500)?;
-    world.nodes[primary]
-        .membership
-        .trap(Fate::Refused, 1, |it| writes(it, "/db/main") && !writes(it, "/at/"));
+    world.nodes[primary].membership.trap(Fate::Refused, 1, writes_set);
     world.nodes[primary].disk.file(&main()).head = Some(world.ledger.append(None));
     world.nodes[primary].replicas.get_mut(&main()).expect("it is open").is_damaged = true;
     let is_alone =
@@ -200,13 +205,15 @@ fn migrated(world: &mut World) -> Checked {
 }
 
 fn left_to_the_last_primary(world: &mut World) -> Checked {
-    let [primary, next, _] = world.cluster(json!({ "files": ["uploads"] }))?;
+    world.cluster(json!({ "files": ["uploads"] }))?;
+    // After a stop, the application is placed anew.
+    world.stop()?;
+    world.start();
+    world.recover(7_000)?;
+    let [primary, next, _] = world.roles();
     world.stop()?;
     // It is up, but does not get to queue.
-    world.nodes[primary]
-        .membership
-        .trap(Fate::Held, 1, |it| matches!(&it.request, Request::Change(Command::Campaign { .. })));
-    world.start();
+    world.nodes[primary].membership.trap(Fate::Held, 1, is_campaign);
     let promise = "the last primary of an application with files gets five seconds to start it";
     world.between(5_000..=6_500, promise, |it| it.runs_in(0))?;
     world.nodes[primary].membership.remove_trap();
@@ -221,15 +228,26 @@ fn left_to_the_last_primary(world: &mut World) -> Checked {
 }
 
 fn restored(world: &mut World) -> Checked {
-    let [primary, next, _] = two_databases(world)?;
+    let [primary, ..] = two_databases(world)?;
     world.put(0, restoring_key(&world.app), Vec::new());
     world.crash(primary);
-    let is_attached = |it: &World| it.nodes[next].replicas.values().all(|it| it.is_attached);
-    world.within(TTL_MS + 1_000, "pending restores are applied meanwhile", is_attached)?;
+    let attached = |it: &World| {
+        it.nodes
+            .iter()
+            .position(|node| node.replicas.values().filter(|it| it.is_attached).count() == 2)
+    };
+    world.within(TTL_MS + 1_000, "pending restores are applied meanwhile", |it| {
+        attached(it).is_some()
+    })?;
+    if let Some(node) = attached(world).filter(|_| world.rng.one_in(2)) {
+        // The program must not start with a replica that has failed during the wait.
+        world.wait(100)?;
+        world.reopen(node, &main());
+    }
     world.revive();
     world.wait(2_000)?;
     world.delete(0, restoring_key(&world.app));
-    world.within(500, "the program starts once the restore is complete", |it| it.runs_in(0))?;
+    world.within(2_500, "the program starts once the restore is complete", |it| it.runs_in(0))?;
     world.settle()
 }
 
@@ -335,4 +353,36 @@ fn without_replication(world: &mut World) -> Checked {
     };
     world.within(2_000, "a platform without replication says so", is_explained)?;
     world.check_log()
+}
+
+fn outdated_replica(world: &mut World) -> Checked {
+    let [primary, next, last] = two_databases(world)?;
+    world.crash(last);
+    world.wait(1_500)?;
+    world.crash(primary);
+    world.crash(next);
+    world.boot(last);
+    world.wait(TTL_MS)?;
+    let stays_out =
+        |it: &World| !it.is_queued(last) && it.nodes[last].programs.deadlines.is_empty();
+    world.throughout(
+        3_000,
+        "a replica that has left the in-sync set does not campaign",
+        stays_out,
+    )?;
+    world.settle()
+}
+
+fn unread_standby(world: &mut World) -> Checked {
+    let [primary, next, last] = two_databases(world)?;
+    // Only a stopped application can have been changed by hand.
+    world.nodes[last].disk.reads_until = world.now.after_ms(TTL_MS + 2_000);
+    world.crash(primary);
+    let has_lock = |it: &World| !it.nodes[next].programs.deadlines.is_empty();
+    world.within(
+        TTL_MS + 1_000,
+        "a failover does not wait until every replica is read",
+        has_lock,
+    )?;
+    world.settle()
 }

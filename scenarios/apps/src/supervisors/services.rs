@@ -1,6 +1,6 @@
 //! Shared services, and what a zone answers to requests that are wrong or too many.
 
-use quorate_core::apps::record::{Key, encode};
+use quorate_core::apps::record::{Card, Key, encode};
 use quorate_core::apps::service::{self, Instance, Origin, SERVICES};
 use quorate_core::apps::zone::witness::{Terms, WitnessRequest};
 use quorate_core::cluster::{WatchEnd, WatchUpdate};
@@ -127,6 +127,8 @@ fn unreachable_zone(world: &mut World) -> Checked {
 
 fn lost_importer(world: &mut World) -> Checked {
     world.zones(&[1, 3], sharing())?;
+    // A node with settings stays known while it is down.
+    world.put(1, Key::Card(id(1)).text(), encode(&Card { capacity: Some(9), ..Card::default() }));
     register(world, 0, "web", "a", &instance(80));
     register(world, 1, "web", "b", &instance(81));
     is_listed(world, 1_300, 1, &[80])?;
@@ -228,6 +230,13 @@ fn requests(world: &mut World) -> Checked {
 
 fn wrong_secret(world: &mut World) -> Checked {
     world.zones(&[1, 1], json!({}))?;
+    world.request(
+        0,
+        ZoneRequest { app: name("ghost"), secret: SECRET.into(), what: RequestKind::Meet },
+    );
+    is_refused(&reply(world, 0)?, VOID_TICKET)?;
+    let is_remembered = format!("{:?}", world.nodes[0].supervisor()).contains("ghost");
+    world.check(!is_remembered, "a request about an unknown application leaves no state behind")?;
     let announcement = Box::new(world.zone(1).says(Vec::new()));
     let vote = |to| {
         RequestKind::Vote(

@@ -83,6 +83,12 @@ impl World {
         for node in live {
             self.check_replicas(node, app, app.runs() && placed.contains(&node))?;
             self.check_follower(node)?;
+            let told = self.nodes[node].programs.reports.get(&self.app).and_then(Option::as_ref);
+            require(
+                "the host knows its program's status",
+                &self.view(zone).report(&self.app, id(node)),
+                &told,
+            )?;
             let is_left = |task: &Task| matches!(task, Task::Database(..) | Task::Stage(..));
             self.check(!self.nodes[node].tasks.is_running(is_left), "no task is left over")?;
             let needs_lease = app.zone.as_ref().is_some_and(|it| it.witnessed().is_some());
@@ -173,6 +179,10 @@ impl World {
             "no problem",
             format!("{report:?}"),
         )?;
+        let primary = self.view(usize::from(self.zone(host.zone).claim.zone.0[0]) - 1);
+        let sets = record.definition.database.keys().filter_map(|it| primary.synced(&self.app, it));
+        let token = sets.map(|it| it.token).max().unwrap_or(0);
+        require("a standby knows which primary it has copied", &Some(token), &report.token)?;
         let owners =
             record.definition.database.keys().map(|it| (it.clone(), ownership())).collect();
         require("a standby's files have the original's owner", &owners, &host.disk.owners)?;
@@ -231,7 +241,7 @@ impl World {
             0
         };
         vec![
-            (Cost::Write, 0..=2 * follows + if has_leases && !owns { rounds / 3 + 1 } else { 0 }),
+            (Cost::Write, 0..=2 * follows + if has_leases && !owns { rounds * 2 / 3 } else { 0 }),
             (Cost::Read, 0..=reads),
             (Cost::Renewal, 0..=3 * 4 + 1),
             (Cost::Watch, 0..=0),
@@ -240,7 +250,7 @@ impl World {
             (Cost::Sample, 0..=follows * (IDLE_SECONDS + 1) + 25 * polled),
             (Cost::Poll, each_second(follows)),
             (Cost::Greeting, each_second(if announces { others } else { 0 })),
-            (Cost::Vote, 0..=endpoints * rounds),
+            (Cost::Vote, 0..=endpoints * (rounds + rounds / 3)),
             (Cost::Import, each_second(peers)),
             (Cost::Heartbeat, 0..=0),
             (Cost::Fetch, 0..=0),

@@ -1,8 +1,8 @@
 //! The end of a lease, planned stops and their overtime, and the shutdown of a node.
 
 use quorate_core::apps::record::stop::{self, OVERTIME_MS, RETURN_WITHIN_MS, Stop};
-use quorate_core::apps::record::{Key, encode};
-use quorate_core::cluster::Request;
+use quorate_core::apps::record::{Key, PLACER, encode};
+use quorate_core::cluster::{ClientRequest, Request};
 use quorate_core::registry::{Command, Holder, Query, Reply};
 use quorate_core::replication::local::Operation;
 use quorate_core::supervisor::{self, Task};
@@ -10,7 +10,7 @@ use quorate_sim::require;
 use serde_json::json;
 
 use super::drills;
-use super::operator::{TTL_MS, is_get, is_list, writes};
+use super::operator::{TTL_MS, is_campaign, is_get, is_list, writes};
 use super::world::{Checked, Cost, Fate, World, id};
 use crate::fuzz::Check;
 
@@ -31,6 +31,8 @@ pub(super) const DRILLS: &[Check] = drills![
     standby_shut_down,
     all_shut_down,
     shut_down_without_a_quorum,
+    unrecorded_stop,
+    stepped_down_in_overtime,
 ];
 
 const NOT_RENEWED: &str = "the lease was not renewed in time";
@@ -140,12 +142,7 @@ fn unreadable_registry(world: &mut World) -> Checked {
         "a winner that cannot read the records starts nothing",
         |it| !it.runs_in(0),
     )?;
-    let reads = world.nodes[next].cost(Cost::Read);
-    world.wait(1_000)?;
-    world.check(
-        world.nodes[next].cost(Cost::Read) <= reads + 30,
-        "a failed read is retried after a pause",
-    )?;
+    world.is_paced(next, 40)?;
     world.nodes.iter_mut().for_each(|node| node.membership.remove_trap());
     world.within(1_000, "it starts once it can", |it| it.runs_in(0))?;
     world.settle()
@@ -280,21 +277,27 @@ fn no_overtime(world: &mut World) -> Checked {
 }
 
 fn died_during_a_stop(world: &mut World) -> Checked {
-    world.cluster(json!({ "stop_within": "5m" }))?;
-    // The second wait is as long as the first.
-    for _ in 0..2 {
-        let roles @ [primary, ..] = world.roles();
-        begin_move(world, roles, 60_000)?;
-        world.crash(primary);
-        let range = RETURN_WITHIN_MS + 3_000..=RETURN_WITHIN_MS + TTL_MS + 1_500;
-        world.between(range, "a failover waits for a node that died during a stop", |it| {
-            it.runs_in(0)
-        })?;
-        world.check(record(world, primary).is_some(), "the unfinished stop stays on record")?;
-        world.revive();
-        world.wait(3_000)?;
+    let roles @ [primary, ..] = world.cluster(json!({ "stop_within": "5m" }))?;
+    begin_move(world, roles, 60_000)?;
+    world.crash(primary);
+    let mut range = RETURN_WITHIN_MS + 3_000..=RETURN_WITHIN_MS + TTL_MS + 1_500;
+    if world.rng.one_in(2) {
+        // The node has returned, resumed its stop under a new token, and died again.
+        world.wait(15_000)?;
+        let mut resumed = record(world, primary).expect("the stop is recorded").clone();
+        resumed.token = world.sites[0].registry.revision();
+        world.put(0, stop::key(&world.app, id(primary)), encode(&resumed));
+        range = RETURN_WITHIN_MS..=RETURN_WITHIN_MS + 1_500;
     }
-    let [_, next, _] = world.roles();
+    world.between(range, "a failover waits for a node that died during a stop", |it| {
+        it.runs_in(0)
+    })?;
+    world.check(record(world, primary).is_some(), "the unfinished stop stays on record")?;
+    world.revive();
+    world.wait(3_000)?;
+    let [_, next, last] = world.roles();
+    world.tell(last, supervisor::Command::Stop);
+    world.within(1_300, "no shutdown waits for that stop", |it| it.nodes[last].is_shut_down)?;
     world.move_to(next);
     world.settle()
 }
@@ -308,9 +311,14 @@ fn blocked_stop(world: &mut World) -> Checked {
     world.within(5_000, "a blocked stop is reported", |it| {
         it.view(0).is_stop_blocked(&it.app, id(primary))
     })?;
-    world.throughout(40_000, "no other node takes over while a stop is blocked", |it| {
-        !it.runs_on(next)
+    // The node loses the lock, and cannot win it back.
+    world.nodes[primary].membership.trap(Fate::Refused, u64::MAX, is_campaign);
+    world.wait(10_000)?;
+    world.throughout(30_000, "no other node takes over while a stop is blocked", |it| {
+        !it.runs_in(0)
     })?;
+    world.is_paced(next, 0)?;
+    world.nodes[primary].membership.remove_trap();
     world.nodes[primary].tasks.failing = None;
     world
         .within(120_000, "the move completes once the data is replicated", |it| it.runs_on(next))?;
@@ -335,7 +343,8 @@ fn primary_shut_down(world: &mut World) -> Checked {
     world.tell(primary, supervisor::Command::Stop);
     world.wait(300)?;
     world.check(!world.view(0).is_up(id(primary)), "a node withdraws its presence first")?;
-    let late: [fn(&_) -> bool; 3] = [
+    let late: [fn(&ClientRequest) -> bool; 4] = [
+        |it| matches!(&it.request, Request::Change(Command::Release { name, .. } | Command::Withdraw { name, .. }) if name == PLACER),
         |it| writes(it, "/stop/"),
         |it| matches!(it.request, Request::Change(Command::Revoke { .. })),
         |it| matches!(it.request, Request::Change(Command::Release { .. })),
@@ -405,5 +414,37 @@ fn shut_down_without_a_quorum(world: &mut World) -> Checked {
     let promise = "a node without a quorum waits ten seconds for a stop elsewhere";
     world.between(8_000..=11_100, promise, |it| it.nodes[last].is_shut_down)?;
     world.set_cut(last, false);
+    world.settle()
+}
+
+fn unrecorded_stop(world: &mut World) -> Checked {
+    let [primary, next, _] = world.cluster(json!({}))?;
+    world.nodes[primary].membership.trap(Fate::Refused, u64::MAX, |it| {
+        writes(it, "/stop/") && matches!(it.request, Request::Change(Command::Put { .. }))
+    });
+    world.nodes[primary].programs.stop_ms = 3_000;
+    world.move_to(next);
+    world.wait(500)?;
+    world.is_paced(primary, 7)?;
+    world.within(1_500, "a stop does not wait for its record", |it| it.runs_on(next))?;
+    world.nodes[primary].membership.remove_trap();
+    world.throughout(1_000, "a stop that is over is not recorded late", |it| {
+        record(it, primary).is_none()
+    })?;
+    world.settle()
+}
+
+fn stepped_down_in_overtime(world: &mut World) -> Checked {
+    let roles @ [primary, ..] = world.cluster(json!({ "stop_within": "5m" }))?;
+    begin_move(world, roles, 60_000)?;
+    world.set_quorum(0, false);
+    world.wait(6_000)?;
+    world.set_quorum(0, true);
+    world.wait(2_000)?;
+    let name = Key::App(world.app.clone()).text().into();
+    world.change(0, Command::StepDown { name, to: None }).expect("the lock is held");
+    let promise = "renewals do not extend a stop whose lock is wanted back";
+    world.within(TTL_MS + OVERTIME_MS, promise, |it| !it.runs_on(primary))?;
+    world.take_notices(NOT_RENEWED);
     world.settle()
 }

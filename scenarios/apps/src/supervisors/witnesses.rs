@@ -155,11 +155,11 @@ fn delayed_campaign(world: &mut World) -> Checked {
     // The primary zone goes on committing while the campaign is on its way.
     world.wait(7_000)?;
     world.crash(0);
+    // One of the witness's two clocks is enough to notice the delay.
     if world.rng.one_in(2) {
         world.crash(WITNESS);
         world.boot(WITNESS);
-    }
-    if world.rng.one_in(2) {
+    } else {
         world.nodes[WITNESS].set_back_ms = 60_000;
     }
     world.wait(TTL_MS + 1_000)?;
@@ -209,10 +209,10 @@ fn lost_replicas(world: &mut World) -> Checked {
 }
 
 fn lost_best_replica(world: &mut World) -> Checked {
-    witnessed(world, [1, 3], 30_000)?;
+    witnessed(world, [1, 3], 5_000)?;
     let followers = world.followers(1);
     world.nodes[followers[1]].tasks.failing = Some((|it| matches!(it, Task::Fetch(..)), u64::MAX));
-    world.wait(2_000)?;
+    world.wait(8_000)?;
     world.crash(0);
     world.within(2 * TTL_MS, "the standby is elected", |it| it.zone(1).elected.is_some())?;
     let best = world.view(1).furthest(&world.app).map(|(node, _)| index(node));

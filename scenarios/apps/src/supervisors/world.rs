@@ -67,6 +67,8 @@ enum Action {
     Remote(Remote),
     /// The programs commit and the replicas exchange their changes.
     Work,
+    /// The replicas act on what they have been told.
+    Maintain,
     /// The program that this run has started exits, for this reason.
     Exit(Name, u64, &'static str),
     Watchdog(Name),
@@ -105,7 +107,7 @@ pub(super) struct Node {
     life: u64,
     booted: Time,
     paused_until: Time,
-    /// Whether the process has ended by a graceful shutdown.
+    /// Whether the process has ended, but its machine still refuses connections.
     pub(super) is_shut_down: bool,
     pub(super) cannot_replicate: bool,
     /// By how many milliseconds the wall clock has been set back.
@@ -125,6 +127,10 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn is_up(&self) -> bool {
         self.supervisor.is_some()
+    }
+
+    pub(super) fn supervisor(&self) -> &Supervisor {
+        self.supervisor.as_ref().expect("the node is up")
     }
 
     pub(super) fn has_timers(&self) -> bool {
@@ -358,6 +364,7 @@ impl World {
             Action::Attempt(ticket) => self.attempt(node, ticket),
             Action::Remote(remote) => self.on_remote(node, remote),
             Action::Work => self.work(node),
+            Action::Maintain => self.maintain(node),
             Action::Exit(app, run, why) => self.exit(node, &app, run, why),
             Action::Watchdog(app) => self.run_watchdog(node, &app),
             Action::Report(database, key, report) => {

@@ -7,12 +7,12 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::agent::{Command, Event};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::Key;
+use quorate_core::apps::record::{Key, Report};
 use quorate_core::apps::words::{Mode, Name};
 use quorate_core::machine::Time;
 use quorate_core::supervisor;
 
-use super::{Action, World};
+use super::{Action, Node, World, id};
 
 /// The environment variable of a version that crashes at once.
 pub(in crate::supervisors) const BROKEN: &str = "BROKEN";
@@ -40,6 +40,8 @@ pub(in crate::supervisors) struct Programs {
     pub(in crate::supervisors) stop_ms: u64,
     pub(in crate::supervisors) starts: u64,
     pub(in crate::supervisors) kills: u64,
+    /// The status that the host was last given for each application.
+    pub(in crate::supervisors) reports: BTreeMap<Name, Option<Report>>,
 }
 
 impl Programs {
@@ -106,6 +108,9 @@ impl World {
                     self.exit(node, &app, started_by, "killed");
                 }
             }
+            Event::Report { app, report } => {
+                self.nodes[node].programs.reports.insert(app, report);
+            }
             Event::Hook { app, invocation } => {
                 self.tell_agent(0, node, Command::HookEnded { app, invocation, result: Ok(()) });
             }
@@ -132,7 +137,7 @@ impl World {
     fn check_start(&mut self, node: usize, definition: &Definition) {
         let host = &self.nodes[node];
         let site = &self.sites[host.zone];
-        let is_rival = |other: &super::Node| {
+        let is_rival = |other: &Node| {
             other.programs.running.get(&self.app).is_some_and(|it| it.has_lock)
                 && (other.zone == host.zone || !self.ledger.may_overlap)
         };
@@ -197,6 +202,11 @@ impl World {
         self.demand(node, previous != until, "only a change of a program's deadline is reported");
         self.demand(node, until.is_some() || !is_running, "a running singleton has a deadline");
         let Some(at) = until else { return };
+        let view = &self.sites[self.nodes[node].zone].view;
+        let is_overtime = previous < until
+            && view.app(&app).is_some_and(|it| self.now.after_ms(it.definition.ttl.0) < at);
+        let is_recorded = view.stops(&app).any(|(of, _)| of == id(node));
+        self.demand(node, !is_overtime || is_recorded, "only a recorded stop outlasts its lease");
         let zone_lease = self.nodes[node].zone_lease.filter(|_| app == self.app);
         let promise = "a program's deadline is within the lease from the other zones";
         self.demand(node, zone_lease.is_none_or(|end| at <= end), promise);

@@ -15,7 +15,7 @@ use quorate_core::supervisor::protocol::Ownership;
 use quorate_core::supervisor::{Command, ReplicaContext};
 
 use super::ledger::Commit;
-use super::{World, id, index};
+use super::{Action, Cost, World, id, index};
 
 /// Time after which a primary repeats its request to write the in-sync set, in milliseconds.
 const REWRITE_MS: u64 = 700;
@@ -143,13 +143,13 @@ impl World {
     }
 
     pub(super) fn register(&mut self, node: usize, database: &Name, set: Registered) {
-        self.nodes[node].charge(super::Cost::Other);
+        self.nodes[node].charge(Cost::Other);
         let Some(replica) = self.nodes[node].replicas.get_mut(database) else { return };
         if replica.registered.as_ref().is_none_or(|it| it.revision < set.revision) {
             replica.registered = Some(set);
             replica.write = None;
         }
-        self.maintain(node);
+        self.schedule(0, node, Action::Maintain);
     }
 
     /// Checks a write of an in-sync set, before it is applied.
@@ -162,6 +162,7 @@ impl World {
         let mut sets = self.nodes[node].replicas.keys().map(|it| view.synced(&app, it));
         let is_allowed = is_claim || sets.all(|set| set.is_some_and(|it| it.token >= new.token));
         self.demand(node, is_allowed, "members change only once every database is claimed");
+        self.demand(node, new.primary.0 == id(node), "only the primary writes an in-sync set");
     }
 
     /// Returns whether the primary `node` has lost contact with `peer`.
@@ -362,7 +363,7 @@ impl World {
         }
         if is_new_report {
             let key = Key::Copy(self.app.clone(), database.clone(), id(node)).text();
-            self.schedule(0, node, super::Action::Report(database.clone(), key, encode(&report)));
+            self.schedule(0, node, Action::Report(database.clone(), key, encode(&report)));
         }
     }
 }

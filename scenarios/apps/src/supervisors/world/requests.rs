@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_core::machine::{Input, NodeId};
-use quorate_core::supervisor::protocol::{REQUEST_TIMEOUT_MS, ZoneRequest, ZoneResponse};
+use quorate_core::supervisor::protocol::{
+    IdleReason, REQUEST_TIMEOUT_MS, ZoneRequest, ZoneResponse,
+};
 use quorate_core::supervisor::{Command, Output, Task, ZoneReply};
 
 use super::{Action, World, id};
@@ -82,6 +84,12 @@ impl World {
     }
 
     pub(super) fn reply(&mut self, node: usize, id: u64, mut reply: ZoneReply) {
+        if let ZoneReply::Send(response, _) = &reply
+            && let ZoneResponse::Status { idle: Some(IdleReason::ShuttingDown), .. } = **response
+        {
+            let is_running = self.members(self.nodes[node].zone).iter().any(|it| self.runs_on(*it));
+            self.demand(node, !is_running, "a zone that runs the program announces no shutdown");
+        }
         let link = &mut self.nodes[node].link;
         if let ZoneReply::Send(_, trailer) = &mut reply {
             trailer.take_if(|_| link.is_legacy);
