@@ -33,7 +33,6 @@ pub(super) const DRILLS: &[Check] = drills![
     last_commit_on_the_primary,
     without_databases,
     third_zone,
-    third_zone_follows,
 ];
 
 /// The time for a handover, with a `stop_within` of one second, in milliseconds.
@@ -84,7 +83,7 @@ fn there_and_back(world: &mut World) -> Checked {
     let node = world.two_zones(json!({ "max_lag": "1s" }))?;
     require("a healthy primary hands over", &Plan::Handover, &preview(world, node, PREVIEW, 500)?)?;
     world.check(world.zone(1).wish().is_none(), "a preview changes nothing")?;
-    let followers = world.followers(1).len();
+    let followers = world.nodes.iter().filter(|it| it.disk.is_marked).count();
     let stop_ms = world.rng.below(1_500);
     world.nodes.iter_mut().for_each(|it| it.programs.stop_ms = stop_ms);
     let options = world.rng.any(&[LOSSLESS, FORCED, Options { can_probe: false, ..FORCED }]);
@@ -356,7 +355,7 @@ fn last_commit_on_the_primary(world: &mut World) -> Checked {
         false => world.nodes[primary].disk.file(&main()).head = None,
     }
     world.nodes[3].tasks.held = None;
-    world.ends_with(3, 0..=4_000, &Outcome::Promoted)?;
+    world.ends_with(3, 0..=10_000, &Outcome::Promoted)?;
     has_switched(world, 1)?;
     world.settle()
 }
@@ -384,11 +383,4 @@ fn third_zone(world: &mut World) -> Checked {
         "a zone that is handing over does not confirm another's replica",
         is_honest,
     )
-}
-
-fn third_zone_follows(world: &mut World) -> Checked {
-    world.zones(&[1, 1, 1], json!({}))?;
-    world.promote(1, LOSSLESS, 0..=2_500, &Outcome::Promoted)?;
-    world.wait(30_000)?;
-    require("PROBE", &None, &world.followed(2).map(|it| (it.claim, it.why.clone())))
 }

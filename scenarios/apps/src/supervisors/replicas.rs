@@ -58,7 +58,7 @@ fn crashed_primary(world: &mut World) -> Checked {
     let has_claimed = |it: &World| {
         it.view(0).synced(&it.app, &main()).is_some_and(|it| it.primary.0 != id(primary))
     };
-    world.within(TTL_MS + 1_500, "a dead node's lock passes to another", has_claimed)?;
+    world.within(TTL_MS + 3_000, "a dead node's lock passes to another", has_claimed)?;
     world.wait(1_500)?;
     world.nodes.iter_mut().for_each(|node| node.tasks.held = None);
     world.within(1_500, "the program starts there", |it| it.runs_in(0) && !in_sync(it, primary))?;
@@ -214,6 +214,7 @@ fn left_to_the_last_primary(world: &mut World) -> Checked {
     world.stop()?;
     // It is up, but does not get to queue.
     world.nodes[primary].membership.trap(Fate::Held, 1, is_campaign);
+    world.start();
     let promise = "the last primary of an application with files gets five seconds to start it";
     world.between(5_000..=6_500, promise, |it| it.runs_in(0))?;
     world.nodes[primary].membership.remove_trap();

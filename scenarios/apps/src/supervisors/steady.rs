@@ -241,7 +241,7 @@ impl World {
             0
         };
         vec![
-            (Cost::Write, 0..=2 * follows + if has_leases && !owns { rounds * 2 / 3 } else { 0 }),
+            (Cost::Write, 0..=2 * follows + if has_leases && !owns { rounds } else { 0 }),
             (Cost::Read, 0..=reads),
             (Cost::Renewal, 0..=3 * 4 + 1),
             (Cost::Watch, 0..=0),

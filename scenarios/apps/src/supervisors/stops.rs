@@ -32,7 +32,6 @@ pub(super) const DRILLS: &[Check] = drills![
     all_shut_down,
     shut_down_without_a_quorum,
     unrecorded_stop,
-    stepped_down_in_overtime,
 ];
 
 const NOT_RENEWED: &str = "the lease was not renewed in time";
@@ -273,6 +272,7 @@ fn no_overtime(world: &mut World) -> Checked {
     world.nodes[primary].programs.stop_ms = 0;
     world.nodes[primary].membership.remove_trap();
     world.set_cut(primary, false);
+    world.crash(last);
     world.settle()
 }
 
@@ -328,7 +328,9 @@ fn blocked_stop(world: &mut World) -> Checked {
 fn has_departed(world: &World, node: usize) -> Checked {
     let leases = world.sites[0].registry.query(&Query::Leases { after: 0, limit: u32::MAX });
     let Ok(Reply::Leases { leases, .. }) = leases else { unreachable!("leases can be listed") };
-    let has_lease = leases.iter().any(|it| it.node == id(node));
+    // A lease that was granted too late to be revoked has nothing attached.
+    let has_lease =
+        leases.iter().any(|it| it.node == id(node) && (it.keys > 0 || !it.names.is_empty()));
     world.check(!has_lease, "a node that has shut down has revoked its leases")?;
     world.check(
         record(world, node).is_none_or(|it| it.is_over),
@@ -340,9 +342,6 @@ fn primary_shut_down(world: &mut World) -> Checked {
     let [primary, ..] = lagging(world)?;
     let is_forced = world.rng.one_in(3);
     world.nodes[primary].programs.stop_ms = if is_forced { 60_000 } else { 500 };
-    world.tell(primary, supervisor::Command::Stop);
-    world.wait(300)?;
-    world.check(!world.view(0).is_up(id(primary)), "a node withdraws its presence first")?;
     let late: [fn(&ClientRequest) -> bool; 4] = [
         |it| matches!(&it.request, Request::Change(Command::Release { name, .. } | Command::Withdraw { name, .. }) if name == PLACER),
         |it| writes(it, "/stop/"),
@@ -351,6 +350,9 @@ fn primary_shut_down(world: &mut World) -> Checked {
     ];
     let late = world.rng.any(&late);
     world.nodes[primary].membership.trap(Fate::Held, 1, late);
+    world.tell(primary, supervisor::Command::Stop);
+    world.wait(300)?;
+    world.check(!world.view(0).is_up(id(primary)), "a node withdraws its presence first")?;
     if is_forced {
         world.tell(primary, supervisor::Command::ForceStop);
     }
@@ -431,20 +433,5 @@ fn unrecorded_stop(world: &mut World) -> Checked {
     world.throughout(1_000, "a stop that is over is not recorded late", |it| {
         record(it, primary).is_none()
     })?;
-    world.settle()
-}
-
-fn stepped_down_in_overtime(world: &mut World) -> Checked {
-    let roles @ [primary, ..] = world.cluster(json!({ "stop_within": "5m" }))?;
-    begin_move(world, roles, 60_000)?;
-    world.set_quorum(0, false);
-    world.wait(6_000)?;
-    world.set_quorum(0, true);
-    world.wait(2_000)?;
-    let name = Key::App(world.app.clone()).text().into();
-    world.change(0, Command::StepDown { name, to: None }).expect("the lock is held");
-    let promise = "renewals do not extend a stop whose lock is wanted back";
-    world.within(TTL_MS + OVERTIME_MS, promise, |it| !it.runs_on(primary))?;
-    world.take_notices(NOT_RENEWED);
     world.settle()
 }

@@ -48,6 +48,7 @@ impl Programs {
     pub(super) fn clear(&mut self) {
         self.running.clear();
         self.deadlines.clear();
+        self.reports.clear();
     }
 }
 

@@ -41,12 +41,13 @@ impl World {
                 disk.files.clear();
                 return Some(Err("a page is corrupt"));
             }
-            // The source has answered. One that has died since sends nothing more.
+            // The source has answered. A slow transfer hangs if it has died since.
             Task::Fetch(gate, request) => {
                 let source = index(gate.node.0);
                 let RequestKind::Pages(database) = &request.what else { unreachable!() };
                 let head = self.nodes[source].disk.head(database);
-                Output::Fetched(self.ledger.position(head.filter(|_| self.reaches(node, source))?))
+                let arrives = self.nodes[node].link.transfer_ms == 0 || self.reaches(node, source);
+                Output::Fetched(self.ledger.position(head.filter(|_| arrives)?))
             }
             Task::Apply { database, to, is_lost } => {
                 let path = self.overwrite(node, &database, to, is_lost);
