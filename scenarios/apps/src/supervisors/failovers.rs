@@ -153,7 +153,7 @@ fn returning_alone(world: &mut World) -> Checked {
 fn best_replica(world: &mut World) -> Checked {
     world.zones(&[1, 3], json!({}))?;
     let followers = world.followers(1);
-    let [behind, ahead] = if world.rng.one_in(2) { [0, 1] } else { [1, 0] }.map(|it| followers[it]);
+    let [behind, ahead] = if world.rng.one_in(4) { [1, 0] } else { [0, 1] }.map(|it| followers[it]);
     world.nodes[behind].link.severed = vec![0];
     world.wait(2_000)?;
     world.crash(0);

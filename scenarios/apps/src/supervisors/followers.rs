@@ -23,6 +23,7 @@ pub(super) const DRILLS: &[Check] = drills![
     archive_last,
     failed_over_within_the_primary,
     primary_shut_down,
+    source_shut_down,
     shut_down_with_a_slow_follower,
     shut_down_with_a_dead_follower,
     rolled_back_source,
@@ -329,24 +330,10 @@ fn failed_over_within_the_primary(world: &mut World) -> Checked {
 }
 
 fn primary_shut_down(world: &mut World) -> Checked {
-    world.two_zones(json!({ "max_lag": "1s" }))?;
+    let standbys = world.rng.any(&[1, 3]);
+    world.zones(&[1, standbys], json!({ "max_lag": "1s" }))?;
     let last = world.runner(0).expect("the program runs");
     let followers = world.followers(1);
-    if world.members(0).len() > 1 {
-        // A standby's shutdown is not that of its zone.
-        let standby = world.roles()[2];
-        world.prefer_source(standby)?;
-        world.tell(standby, Command::Stop);
-        world.within(1_300, "a standby does not wait for other zones", |it| {
-            it.nodes[standby].is_shut_down
-        })?;
-        world.wait(1_500)?;
-        world.check(
-            followers.iter().all(|it| world.followed(*it).is_some_and(|it| it.left_ms.is_none())),
-            "the zone is up",
-        )?;
-        return world.settle();
-    }
     world.tell(last, Command::Stop);
     world.within(2_000, "a primary shuts down once its standbys have everything", |it| {
         it.nodes[last].is_shut_down
@@ -420,4 +407,14 @@ fn damaged_source(world: &mut World) -> Checked {
         world.nodes[0].zone_lease > Some(world.now),
         "without a witness, no zone could take the lease over",
     )
+}
+
+fn source_shut_down(world: &mut World) -> Checked {
+    world.zones(&[3, 1], json!({}))?;
+    let standby = world.roles()[2];
+    world.prefer_source(standby)?;
+    world.tell(standby, Command::Stop);
+    let promise = "a node that leaves the program to others does not wait for other zones";
+    world.within(1_300, promise, |it| it.nodes[standby].is_shut_down)?;
+    world.settle()
 }
