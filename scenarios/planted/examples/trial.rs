@@ -8,8 +8,21 @@ use quorate_core::planted::{Bug, all, plant};
 use quorate_scenarios::{Named, catalogue};
 use quorate_sim::Options;
 
-/// The scenarios to run after a change in each area, which a bug names as its protocol.
-const AREAS: [(&str, &str); 7] = [
+/// The scenarios to run after a change in each area, which a bug names as its protocol. A `*` ends a prefix.
+const AREAS: [(&str, &str); 11] = [
+    (
+        "replication",
+        "database* replica* directory_* history_files quarantine_pruning node_* supervisor* procedure_*",
+    ),
+    ("volumes", "volume*"),
+    (
+        "deploys",
+        "app_stack* app_versions app_deploys app_bad_version node_updates node_deploys stack_deliveries supervisor* procedure_*",
+    ),
+    (
+        "backups",
+        "backup_* snapshot_retention app_backups app_restore_times node_restores procedure_*",
+    ),
     ("etcd", "etcd_backend"),
     ("files", "directory_captures directory_starts app_grammar app_definitions"),
     ("hooks", "app_hooks lifecycle node_moves node_updates"),
@@ -38,7 +51,10 @@ fn search(bug: &Bug, time: Duration) -> Option<String> {
     let area = AREAS.iter().find(|(area, _)| *area == bug.protocol);
     let is_in_area = |it: &&Named| {
         let name = it.name.trim_end_matches("+limits");
-        area.is_none_or(|(_, names)| names.split(' ').any(|listed| listed == name))
+        let names_it = |listed: &str| {
+            listed.strip_suffix('*').map_or(listed == name, |it| name.starts_with(it))
+        };
+        area.is_none_or(|(_, names)| names.split(' ').any(names_it))
     };
     let begin = |scenario| Search { scenario, seeds: 0, spent: Duration::ZERO };
     let mut searches: Vec<Search> = catalogue().filter(is_in_area).map(begin).collect();

@@ -4,7 +4,7 @@ use quorate_core::replication::local::FileError;
 use quorate_core::replication::{Position, Record};
 
 use super::pages::{PAGES, Pages, page_sum};
-use super::primitives::MAX_QUARANTINED;
+use quorate_core::replication::quarantine::MAX_DATABASES;
 use super::{FileFault, SimulatedDisk};
 
 /// What the application's definition says about the database.
@@ -40,12 +40,12 @@ impl SimulatedDisk {
     }
 
     pub(crate) fn is_pruned(&self) -> bool {
-        self.storage.quarantined.len() <= MAX_QUARANTINED
+        self.storage.quarantined.len() <= MAX_DATABASES
     }
 
     /// Quarantines as many files as are retained, so that the next one exceeds the limit.
     pub(crate) fn fill_quarantine(&mut self) {
-        for _ in self.storage.quarantined.len()..MAX_QUARANTINED {
+        for _ in self.storage.quarantined.len()..MAX_DATABASES {
             self.sync(super::DiskRecord::Quarantine(Pages::default()));
         }
     }

@@ -7,13 +7,11 @@ use quorate_core::replication::local::{
     ReplicaRecord, StandbyDisk, State, StateFile, Stored, read_state_files, replay_log,
     write_state_files,
 };
+use quorate_core::replication::quarantine::{Added, MAX_DATABASES, select_pruned};
 
 use super::pages::{PAGES, Pages, decode, encode, page_sum, total};
 use super::storage::{DiskRecord, File, Owner};
 use super::{Handle, LAST_PART, PATH, RECORD_PROBE, SimulatedDisk, error};
-
-/// Maximum number of quarantined files.
-pub(super) const MAX_QUARANTINED: usize = 4;
 /// One change in this many is too large for a message.
 const LARGE_EVERY: u64 = 40;
 
@@ -401,7 +399,8 @@ impl Disk for SimulatedDisk {
     }
 
     fn prune_quarantined(&mut self) {
-        while self.storage.quarantined.len() > MAX_QUARANTINED {
+        let all = (0..self.storage.quarantined.len()).map(|at| (Added::At(at), at));
+        for _ in select_pruned(all, MAX_DATABASES) {
             self.record(DiskRecord::PruneOldest);
         }
     }
