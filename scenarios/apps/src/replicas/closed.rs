@@ -81,13 +81,7 @@ struct Victim {
 /// Closes a replica in one of three ways. No later commit is acknowledged.
 pub(super) fn end(world: &mut World, node: usize, ending: Ending) -> Outcome {
     world.work(4)?;
-    // A replica that had to compare pages may have left the in-sync set for a while.
-    let position =
-        |it: &World, node| it.database(node).machine().map(|it| it.replication().stand());
-    world.run_until(LIMIT_MS, |it| {
-        let members = it.registry.in_sync.as_ref().map_or(0, |set| set.members.len());
-        members == it.nodes.len() && it.all().all(|node| position(it, node) == position(it, 0))
-    });
+    world.await_members();
     world.nodes[node].is_wanted = false;
     if ending == Ending::PowerCut {
         world.cut(node);

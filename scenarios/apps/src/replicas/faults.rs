@@ -152,6 +152,9 @@ fn check_reads(world: &World, node: usize) -> Outcome {
 fn switchover(world: &mut World, node: usize) -> Outcome<Outcome> {
     let old = world.primary;
     let worked = world.work(4);
+    if !world.is_disturbed {
+        world.await_members();
+    }
     let stopped = if world.rng.one_in(2) {
         kill_in_commit(world);
         world.perform(old, Operation::Detach)

@@ -129,6 +129,15 @@ impl World {
         (0..=self.rng.below(most)).try_for_each(|_| self.commit())
     }
 
+    /// Waits until all replicas are in sync. One that had to compare pages may have left the set for a while.
+    pub(super) fn await_members(&mut self) {
+        self.run_until(LIMIT_MS, |it| {
+            let members = it.registry.in_sync.as_ref().map_or(0, |set| set.members.len());
+            let is_equal = |node| it.last_change(node) == it.last_change(0);
+            members == it.nodes.len() && it.all().all(is_equal)
+        });
+    }
+
     pub(super) fn close(&mut self, node: usize, stopped: bool) {
         self.nodes[node].is_wanted = false;
         self.command(node, DatabaseCommand::Close { stopped });
