@@ -4,8 +4,8 @@ use quorate_core::replication::local::FileError;
 use quorate_core::replication::{Position, Record};
 
 use super::pages::{PAGES, Pages, page_sum};
-use quorate_core::replication::quarantine::MAX_DATABASES;
 use super::{FileFault, SimulatedDisk};
+use quorate_core::replication::quarantine::MAX_DATABASES;
 
 /// What the application's definition says about the database.
 #[derive(Clone, Copy, Debug, Default)]
