@@ -218,6 +218,9 @@ pub struct CopyReport {
     /// The node is in the in-sync set, but its file is missing or is not the replicated one.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub lost: bool,
+    /// The fencing token of the in-sync set to which `lost` refers. Earlier versions do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_under: Option<u64>,
     /// The file was changed by hand while the application was stopped.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub edited: bool,

@@ -106,8 +106,11 @@ impl<'a> Replicas<'a> {
     /// down may still have it.
     #[must_use]
     pub fn are_all_lost(&self) -> bool {
-        let is_lost = |node| self.report(node).is_some_and(|report| report.lost);
-        self.synced.is_some() && self.in_sync().all(is_lost)
+        let Some(set) = self.synced else { return false };
+        // A node that is catching up with the registry judges by an earlier set, in which a file that
+        // was restored since does not count.
+        let is_current = |report: &CopyReport| report.lost_under.is_none_or(|it| it == set.token);
+        self.in_sync().all(|node| self.report(node).is_some_and(|it| it.lost && is_current(it)))
     }
 
     /// Returns whether the file on `node` is known to have every acknowledged commit.
@@ -349,6 +352,20 @@ mod tests {
 
     fn bit(node: NodeId) -> usize {
         1 << (node.0[0] - 1)
+    }
+
+    #[test]
+    fn a_loss_under_an_earlier_in_sync_set_does_not_count() {
+        let (app, [a, ..]) = names();
+        for (lost_under, is_lost) in [(Some(0), false), (Some(1), true), (None, true)] {
+            let mut view = view_of([1; 3]);
+            let report = CopyReport { lost: true, lost_under, ..CopyReport::default() };
+            view.take(
+                Key::Copy(app.clone(), a.clone(), NODES[0]).text().as_bytes(),
+                Some(&encode(&report)),
+            );
+            assert_eq!(Replicas::of(&view, &app, &a).are_all_lost(), is_lost);
+        }
     }
 
     #[test]

@@ -148,7 +148,7 @@ impl Refusal {
                 "this zone is only the witness for `{name}` and has no replica of it: run the command in another zone"
             ),
             Refusal::RestoreIsUnfinished => {
-                format!("cannot start `{name}`: {}", explain_unfinished_restore(name.as_str()))
+                format!("cannot start or change `{name}`: {}", explain_unfinished_restore(name.as_str()))
             }
             Refusal::CannotStopOtherZone => format!(
                 "`{name}` runs in another zone: stop it there, or stop replicating it to this \

@@ -24,6 +24,9 @@ const MAX_STEP_MS: u64 = 30_000;
 /// The wall clock was stepped if it has drifted further than this from the monotonic clock between two checks.
 const MAX_DRIFT_MS: u64 = 2_000;
 
+/// Number of stops whose states stay exact.
+const MAX_STOPS: usize = 16;
+
 /// A recorded state: its number, and its time in milliseconds since the Unix epoch.
 pub type State = (u64, u64);
 
@@ -85,13 +88,31 @@ pub struct Timeline {
     /// States up to this number were recorded by a version that did not record intervals.
     legacy: u64,
     intervals: Vec<Interval>,
+    /// The times of the latest checks after which the application was stopped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stops_ms: Vec<u64>,
 }
 
 impl Timeline {
     /// Returns an empty timeline. States up to number `legacy` are found by their timestamps alone.
     #[must_use]
     pub fn new(legacy: u64) -> Timeline {
-        Timeline { legacy, intervals: Vec::new() }
+        Timeline { legacy, intervals: Vec::new(), stops_ms: Vec::new() }
+    }
+
+    /// Notes that the application has stopped in the state of the last check.
+    #[doc(hidden)]
+    pub fn note_stop(&mut self) {
+        self.stops_ms.extend(self.intervals.last().map(|last| last.to_ms));
+        self.stops_ms.drain(..self.stops_ms.len().saturating_sub(MAX_STOPS));
+    }
+
+    /// Returns the times whose states must not be merged with later ones. A file may have been changed by hand
+    /// after a stop, and the history then has the only copy of the state before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exact_times_ms(&self) -> &[u64] {
+        &self.stops_ms
     }
 
     /// Extends the last interval up to this check, or starts a new one.

@@ -77,7 +77,11 @@ fn etcd_imports(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn history_files(seed: u64) -> (Functions, Plan<Case>) {
-    repeated(seed, history::check, 100)
+    repeated(
+        seed,
+        |rng, mark| history::check(rng, mark).and_then(|()| history::check_stops(rng)),
+        100,
+    )
 }
 
 fn dial_schedule(seed: u64) -> (Functions, Plan<Case>) {

@@ -5,7 +5,7 @@
 
 use quorate_apps::record::{Key, Synced, encode};
 use quorate_apps::words::{Id, Name};
-use quorate_cluster::client::Connection;
+use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::registry::Fence;
 
 use super::admission::check_other_databases;
@@ -49,10 +49,22 @@ pub async fn replace<C: Connection, R: LockedReplica>(
     // The file comes first. Until the set is written, a crash loses only this replica.
     let installed = replica.install(prepared, fence.token).await;
     installed.map_err(|error| unfinished(Error::Host(error)))?;
-    let set = Synced { token: fence.token, primary: Id(me), members: [Id(me)].into() };
+    let written = become_only_replica(registry, name, database, fence).await;
+    written.map_err(|error| unfinished(error.into()))
+}
+
+/// Makes this node the only member of the in-sync set, because no other has the database's new contents. The
+/// application then starts nowhere else. `fence` is that of its lock.
+pub async fn become_only_replica<C: Connection>(
+    registry: &Registry<C>,
+    name: &Name,
+    database: &Name,
+    fence: Fence,
+) -> Result<(), ClusterError> {
+    let me = Id(registry.cluster().me());
+    let set = Synced { token: fence.token, primary: me, members: [me].into() };
     let key = Key::Database(name.clone(), database.clone()).text();
     let condition = Condition::Fence(fence);
     bug!(offline_restore_is_not_fenced => let condition = Condition::Always);
-    let written = registry.cluster().put_key(&key, encode(&set), condition).await;
-    written.map(drop).map_err(|error| unfinished(error.into()))
+    registry.cluster().put_key(&key, encode(&set), condition).await.map(drop)
 }

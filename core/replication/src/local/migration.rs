@@ -35,7 +35,13 @@ impl fmt::Display for Unfit {
 /// that the record does not have yet.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
-pub struct Migration(ReplicaRecord, Option<OfflineChange>);
+pub struct Migration {
+    record: ReplicaRecord,
+    /// A change by hand that a scrub had sealed.
+    earlier: Option<OfflineChange>,
+    /// The file's checksum before the migration.
+    checksum: u64,
+}
 
 /// Verifies a stopped application's database, and records that it is about to change. After a crash from
 /// here on, a file that differs counts as replaced, so the operator is asked and it is never replicated unseen.
@@ -68,7 +74,7 @@ pub fn begin_migration<E: DiskError>(
         earlier = record.seal.and(change_since(&closed, &file));
     }
     disk.write_record(&begun)?;
-    Ok(Ok(Migration(record, earlier)))
+    Ok(Ok(Migration { record, earlier, checksum: expected }))
 }
 
 /// Records that the file, whichever it now is, is the result of a successful migration.
@@ -79,7 +85,7 @@ pub fn begin_migration<E: DiskError>(
 #[doc(hidden)]
 pub fn finish_migration<E: DiskError>(
     disk: &mut impl Disk<E>,
-    Migration(mut record, _): Migration,
+    Migration { mut record, .. }: Migration,
 ) -> Result<(), E> {
     // A restored database has no log to continue.
     let is_migration = record.phase != Phase::Resetting;
@@ -95,6 +101,7 @@ pub fn finish_migration<E: DiskError>(
 }
 
 /// Puts back `copy`, which was made before a migration that has failed, and quarantines what that has left.
+/// If the file is unchanged, the copy stays for the caller to delete.
 ///
 /// # Errors
 ///
@@ -102,12 +109,19 @@ pub fn finish_migration<E: DiskError>(
 #[doc(hidden)]
 pub fn undo_migration<D: Disk<E>, E: DiskError>(
     disk: &mut D,
-    Migration(mut record, earlier): Migration,
+    Migration { mut record, earlier, checksum }: Migration,
     copy: &D::Name,
 ) -> Result<(), E> {
-    disk.replace(copy)?;
-    disk.prune_quarantined();
-    // The copy has the old contents in a new file.
+    // Quarantining a file that has not changed would displace one that may have the only copy of some commits.
+    let left = FileFacts::of(disk)?;
+    let is_unchanged = left.fingerprint.is_some()
+        && !left.has_wal
+        && disk.checksum_at_rest() == Ok(Some(checksum));
+    if !is_unchanged {
+        disk.replace(copy)?;
+        disk.prune_quarantined();
+    }
+    // The old contents may be in a new file.
     let file = disk.fingerprint()?;
     record.lent = record.lent.and(Some(file));
     if let Some(seal) = &mut record.seal {

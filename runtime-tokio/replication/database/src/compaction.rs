@@ -60,6 +60,17 @@ impl Folder {
         now_ms: u64,
         exact_ms: u64,
     ) -> Result<(), Error> {
+        self.tidy_around_all(retention, now_ms, &[exact_ms])
+    }
+
+    /// Like `tidy_around`, for several times.
+    #[doc(hidden)]
+    pub fn tidy_around_all(
+        &self,
+        retention: &Retention,
+        now_ms: u64,
+        exact_ms: &[u64],
+    ) -> Result<(), Error> {
         let before = |age: Duration| now_ms.saturating_sub(age.as_millis() as u64);
         self.merge_minutes(before(retention.single), exact_ms)?;
         self.snapshot(before(retention.snapshots))?;
@@ -67,14 +78,15 @@ impl Folder {
     }
 
     /// Merges each minute's changes into one file, for the minutes before `before_ms`.
-    fn merge_minutes(&self, before_ms: u64, exact_ms: u64) -> Result<(), Error> {
+    fn merge_minutes(&self, before_ms: u64, exact_ms: &[u64]) -> Result<(), Error> {
         let (mut group, mut minute, mut bytes) = (Vec::<ChangeFile>::new(), 0, 0);
         let mut previous_ms = u64::MAX;
         for item in self.items()?.into_iter().filter(|item| item.level == 0 && item.first > 1) {
             let at_ms = item.header()?.at_ms;
             let size = fs::metadata(&item.path).doing("inspect", &item.path)?.len();
             let follows = group.last().is_none_or(|last| last.last + 1 == item.first);
-            let is_across = (std::mem::replace(&mut previous_ms, at_ms)..at_ms).contains(&exact_ms);
+            let since_previous = std::mem::replace(&mut previous_ms, at_ms)..at_ms;
+            let is_across = exact_ms.iter().any(|it| since_previous.contains(it));
             if !follows
                 || is_across
                 || minute != at_ms / MINUTE_MS

@@ -2,7 +2,10 @@
 
 use std::convert::Infallible;
 
+use quorate_core::machine::{Time, WallTime};
+use quorate_core::replication::Position;
 use quorate_core::replication::change_files::{self, Plan, To};
+use quorate_core::replication::timeline::{Recorder, Timeline};
 use quorate_sim::{Rng, ensure, require};
 
 use crate::fuzz::Mark;
@@ -94,4 +97,28 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let left: Vec<File> = all.iter().copied().filter(|it| !expired.contains(&it)).collect();
     let before = restore(&all, To::Moment(at_ms), mark)?;
     require("retained times stay restorable", &before, &restore(&left, To::Moment(at_ms), mark)?)
+}
+
+/// The state at a recent stop stays exact, also after a restart.
+pub(super) fn check_stops(rng: &mut Rng) -> Result<(), String> {
+    let mut timeline = Timeline::new(0);
+    let mut recorder = Recorder::default();
+    let mut stops_ms = Vec::new();
+    for state in 1..30 {
+        let now_ms = state * 10_000;
+        let position = Position { txid: state, checksum: state };
+        timeline.observe(recorder.check(Time(now_ms * 1_000), WallTime(now_ms), state, position));
+        if rng.one_in(3) && stops_ms.len() < 10 {
+            timeline.note_stop();
+            stops_ms.push(now_ms);
+            recorder = Recorder::default();
+            let stored = serde_json::to_vec(&timeline).map_err(|error| error.to_string())?;
+            timeline = serde_json::from_slice(&stored).map_err(|error| error.to_string())?;
+        }
+    }
+    quorate_sim::require(
+        "the states at the last stops stay exact",
+        &stops_ms[..],
+        timeline.exact_times_ms(),
+    )
 }

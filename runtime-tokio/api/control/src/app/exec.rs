@@ -98,6 +98,7 @@ impl Apps<'_> {
 
     /// Runs a command on the databases of a stopped application, and sends its output.
     pub(super) async fn migrate(&self, name: &Name, run: Vec<String>) -> Result<(), Failure> {
+        self.check_not_restoring(name).await?;
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         app.definition.check_command(&run).map_err(|why| Failure::usage(why.to_string()))?;

@@ -232,12 +232,18 @@ database = sqlite3.connect(path); database.executescript(sys.stdin.read()); data
     assert!(migrate(0, "", "").err.contains("app stop shop"));
     shop.end("stop").await;
     assert!(migrate(1, "", "").err.contains("which has its latest commits"));
+    assert_eq!(migrate(0, "", "sys.exit(3)").code, 3);
+    let beside = fs::read_dir(shop.file(0).parent().unwrap()).unwrap().flatten();
+    assert!(!beside.map(|it| it.file_name()).any(|it| it.to_string_lossy().contains(".aside-")));
     assert_eq!(migrate(0, "DELETE FROM t", "sys.exit(3)").code, 3);
     assert!(migrate(0, "", "os.remove(path)").err.contains("missing or corrupt"));
     // Without the declaration, a new file in its place would need the operator's choice.
     let replace = "import shutil; os.rename(shutil.copy(path, path + '.new'), path)";
     migrate(0, "INSERT INTO t VALUES (2)", replace).ok();
     migrate(0, "INSERT INTO t VALUES (3)", "").ok();
+    // No other node may start without the migration.
+    let set = shop.places[0].run(&["reg", "get", ".quorate/app/shop/db/main"]).out;
+    assert_eq!(serde_json::from_str::<Json>(&set).unwrap()["members"], json!([shop.places[0].id]));
     shop.places[0].run(&["app", "start", "shop"]).ok();
     shop.starts_with("1,2,3").await;
 

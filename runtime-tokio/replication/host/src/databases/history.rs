@@ -201,9 +201,13 @@ impl BackgroundTasks<'_> {
     /// Adds a check to the stored timeline.
     async fn confirm(&self, check: Check) -> Result<()> {
         let folder = self.spec.history_dir.clone();
+        let is_stopped = self.context.borrow().stopped;
         blocking(move || {
             let mut timeline = timeline(&folder, 0)?;
             timeline.observe(check);
+            if is_stopped {
+                timeline.note_stop();
+            }
             Ok(mark::write_json(&folder, TIMELINE, &timeline)?)
         })
         .await
@@ -250,7 +254,10 @@ impl BackgroundTasks<'_> {
         let day = Duration::from_secs(24 * 3_600);
         let retention = Retention { keep, snapshots: keep.min(day), ..Retention::default() };
         let tidied = spawn_blocking(move || {
-            (now.folder().tidy_around(&retention, wall().0, release_ms), now)
+            // The next check reports a timeline that cannot be read.
+            let Ok(timeline) = timeline(now.folder().path(), 0) else { return (Ok(()), now) };
+            let exact_ms = [timeline.exact_times_ms(), &[release_ms]].concat();
+            (now.folder().tidy_around_all(&retention, wall().0, &exact_ms), now)
         })
         .await;
         if let Ok((done, now)) = tidied {

@@ -54,6 +54,16 @@ fn copy_durably(source: &Path, copy: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
+fn sync(database: &Path) -> Result<(), DatabaseError> {
+    for suffix in ["", "-wal"] {
+        match fs::open(quarantine::with_suffix(database, suffix)).and_then(|it| it.sync_all()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 impl Migrating {
     /// Closes, copies and verifies a database.
     pub async fn begin(database: Database) -> Result<Migrating, MigrationError> {
@@ -99,21 +109,12 @@ impl Migrating {
             let Migrating { database, state, copy, _closed } = self;
             let disk = &mut database.spec.disk();
             let failed = |why| MigrationError::Replica(database.name().clone(), Box::new(why));
-            if !has_succeeded {
-                return local::undo_migration(disk, state, &copy).map_err(failed);
-            }
-            // The record must not be ahead of a command that has skipped its fsyncs.
-            for suffix in ["", "-wal"] {
-                match fs::open(quarantine::with_suffix(database.path(), suffix))
-                    .and_then(|it| it.sync_all())
-                {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(failed(error.into()));
-                    }
-                    _ => {}
-                }
-            }
-            local::finish_migration(disk, state).map_err(failed)?;
+            let ended = match has_succeeded {
+                // The record must not be ahead of a command that has skipped its fsyncs.
+                true => sync(database.path()).and_then(|()| local::finish_migration(disk, state)),
+                false => local::undo_migration(disk, state, &copy),
+            };
+            ended.map_err(failed)?;
             mark::remove(&copy)
                 .map_err(|error| MigrationError::Copy(database.name().clone(), error))
         })

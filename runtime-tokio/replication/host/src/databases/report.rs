@@ -118,6 +118,7 @@ impl BackgroundTasks<'_> {
             reading,
             edited,
             lost,
+            lost_under: entry.flatten().filter(|_| lost).map(|set| set.token),
             absent,
             failed,
             aside: quarantined

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_core::apps::artifact::{expand, expand_value};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::Key;
+use quorate_core::procedures::restore::offline::become_only_replica;
 use quorate_programs::command::{self, Group};
 use quorate_replica_host::databases::migration::{Migrating, MigrationError};
 use quorate_replica_host::databases::variables;
@@ -114,6 +115,13 @@ async fn migrate(
         }
     }
     let name = &definition.name;
+    let registry = Registry::new(apps.node.cluster());
+    for (database, _) in definition.own_databases().filter(|_| has_succeeded && has_ended) {
+        if let Err(error) = become_only_replica(&registry, name, database, guard.fence()).await {
+            lines.push(format!("another node may start `{name}` without the migration: {error}"));
+            status = FAILED;
+        }
+    }
     lines.extend(has_ended.then(|| match has_succeeded {
         true => format!(
             "`{name}` is migrated. Only this node has the result until `quorate app start {name}`"
