@@ -71,6 +71,8 @@ quorate_machine::bugs! {
          decide whether to become a standby again"
     trial_passes_unobserved in deploys: "an update passes its trial as soon as the new instances are stable"
     earlier_deploy_wins in deploys: "a deploy that was slow to upload replaces a later one"
+    failed_deploy_starts_the_old_version in deploys: "a deploy that fails leaves a stopped application running"
+    queued_deploy_outlives_an_apply in deploys: "a deploy that is still fetching overwrites a version that was applied after it"
     deploy_starts_before_the_fetch in deploys: "a deploy stops the old version before the nodes have fetched the new one"
     rollback_returns_to_a_broken_version in deploys: "a failed deploy returns to the definition before it, although that never worked"
     failure_is_reported_before_the_rollback in deploys: "a failed deploy ends before the previous version is ready again"

@@ -21,6 +21,7 @@ quorate_machine::bugs! {
     replacement_is_not_recorded in volume: "a crash while a replica catches up leaves a mix of two states"
     received_image_is_not_synced in volume: "a replica that has caught up counts before its image is durable"
     adopted_image_is_rolled_back in volume: "recovery undoes a catch-up that had finished"
+    logged_promise_is_forgotten in volume: "after a crash, a replica accepts a primary that it had fenced"
     replacement_loses_its_point in volume: "the retention removes the restore point to which a catch-up would roll back"
     undo_header_precedes_its_records in volume: "an undo file counts records that are not durable"
     merge_keeps_later_blocks in volume: "removing a restore point appends blocks that the earlier one has"

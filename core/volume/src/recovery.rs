@@ -73,6 +73,7 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
         promised: machine.replication().promised(),
         history: machine.replication().own_history().clone(),
     };
+    bug!(logged_promise_is_forgotten => replica.promised = before.replica.promised);
     is_lost |= options.old_copy.as_ref().is_some_and(|set| {
         // Nothing is acknowledged under a token after its primary has closed.
         let is_last = before.is_closed && set.primary == cx.me && replica.promised >= set.token;

@@ -4,6 +4,7 @@ mod backups_parts;
 mod backups_retention;
 mod backups_shipping;
 mod certificates;
+mod commands;
 mod jobs;
 mod new_node;
 mod records;
@@ -20,9 +21,10 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
+    procedure_commands "versions are deployed and applied during earlier deploys, and to a stopped application" [];
     procedure_versions "old artifacts are pruned, and a stack's services crash after a deploy or a failover" [];
     procedure_waits "a replica records restore points while it is cut off, and replies arrive during a sync" ["recorded"];
     procedure_jobs "the instances of a pool share a job, while they crash and their requests fail" ["ran"];
@@ -39,6 +41,10 @@ fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
 
 fn procedure_releases(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, releases::check, 10)
+}
+
+fn procedure_commands(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, |rng, _| commands::check(rng), 5)
 }
 
 fn procedure_versions(seed: u64) -> (Functions, Plan<Case>) {

@@ -4,9 +4,10 @@
 use std::collections::VecDeque;
 
 use quorate_machine::{Cx, WallTime};
+use quorate_replication::Message::Stands;
 use quorate_sim::{View, ms};
 use quorate_volume::{
-    BLOCK_BYTES, Disk, Error, File, Install, Io, Opened, Options, Outcome, Output, Source,
+    BLOCK_BYTES, Disk, Error, File, Install, Io, Message, Opened, Options, Outcome, Output, Source,
     retention::Retention,
 };
 
@@ -57,7 +58,10 @@ impl Volumes {
     }
 
     fn perform(&mut self, output: Output, cx: &mut Host<'_>) {
-        let Some(open) = &mut self.nodes[cx.node()].open else { return };
+        let Node { open: Some(open), answered, .. } = &mut self.nodes[cx.node()] else { return };
+        if let Output::Send(_, Message::Replication(Stands { token, .. })) = &output {
+            *answered = (*token).max(*answered);
+        }
         match output {
             Output::Send(to, message) => drop(cx.command(Command::Send(to, message))),
             Output::Job(job) => {
@@ -117,6 +121,10 @@ impl Volumes {
             if self.bad_disk != Some(cx.node()) {
                 return cx.fail(format!("a crash must not be taken for damage to {damaged:?}"));
             }
+        }
+        let promised = replica.machine().replication().promised();
+        if promised < node.answered && self.bad_disk != Some(cx.node()) {
+            return cx.fail("a replica must reject a deposed primary after a restart too");
         }
         let state = self.model.find(replica.position().checksum, self.model.flushed);
         if is_member && replica.exists() && state.is_none() {

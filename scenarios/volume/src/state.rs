@@ -24,6 +24,8 @@ pub(crate) struct Node {
     pub(crate) doomed: Option<File>,
     /// Whether the replica has reported that it has contents.
     pub(crate) has_existed: bool,
+    /// The highest fencing token under which the replica has answered a primary.
+    pub(crate) answered: u64,
 }
 
 #[derive(Clone, Debug)]

@@ -431,7 +431,9 @@ fn give_up(at: &Moment<'_>, app: &App, deploy: Option<&Deploy>, cause: Cause) ->
         }
         None => (app.clone(), None),
     };
-    app.stopped |= deploy.as_ref().is_some_and(|it| it.starts);
+    let was_stopped = deploy.as_ref().is_some_and(|it| it.starts);
+    bug!(failed_deploy_starts_the_old_version => let was_stopped = was_stopped && update.is_none());
+    app.stopped |= was_stopped;
     write(at, Some((app, update)), deploy)
 }
 

@@ -174,7 +174,9 @@ impl Request {
         let is_first = super::awaits_first_version(view, &name);
         app.stopped &= !is_first;
         if is_first || view.app(&name).is_none_or(|it| it.definition != app.definition) {
-            let number = self.close_earlier(view, &mut change, |_| true);
+            let is_replaced =
+                |it: &Deploy| !bug!(queued_deploy_outlives_an_apply) || it.phase != Phase::Fetching;
+            let number = self.close_earlier(view, &mut change, is_replaced);
             let deploy = Deploy::new(number, kind, app.definition.clone(), self.now_ms);
             let deploy = Deploy { origin: self.origin, ..deploy.started(view, self.now_ms) };
             let keeps_running =
