@@ -135,9 +135,8 @@ impl<'a, C: Connection> Release<'a, C> {
             return Ok(Some(Failure::Now(exit)));
         }
         // With `max_lag`, a failover could otherwise lose commits of a command that never runs again.
-        if !bug!(release_is_recorded_before_replication) {
-            program.replicate().await?;
-        }
+        bug!(release_is_recorded_before_replication => registry.update(key, |all: &mut Releases| all.finish(version)).await?);
+        program.replicate().await?;
         let now_ms = registry.cluster().wall().0;
         // A restore waits for this command, and then replaces the data that it has migrated.
         let is_replaced = program.has_pending_restore();

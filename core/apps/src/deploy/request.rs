@@ -174,8 +174,8 @@ impl Request {
         let is_first = super::awaits_first_version(view, &name);
         app.stopped &= !is_first;
         if is_first || view.app(&name).is_none_or(|it| it.definition != app.definition) {
-            let is_replaced =
-                |it: &Deploy| !bug!(queued_deploy_outlives_an_apply) || it.phase != Phase::Fetching;
+            let is_replaced: fn(&Deploy) -> bool = |_| true;
+            bug!(queued_deploy_outlives_an_apply => let is_replaced = |it: &Deploy| it.phase != Phase::Fetching);
             let number = self.close_earlier(view, &mut change, is_replaced);
             let deploy = Deploy::new(number, kind, app.definition.clone(), self.now_ms);
             let deploy = Deploy { origin: self.origin, ..deploy.started(view, self.now_ms) };

@@ -256,6 +256,23 @@ database = sqlite3.connect(path); database.executescript(sys.stdin.read()); data
 }
 
 #[tokio::test]
+async fn a_migration_whose_node_is_lost_is_undone_by_a_restore_elsewhere() {
+    let mut shop = ShopCluster::started().await;
+    shop.end("stop").await;
+    let stopped = Instant::now();
+    shop.places[0].run(&["app", "migrate", "shop", "--", "true"]).ok();
+    shop.places[0].kill();
+    let other = &shop.places[1];
+    other.until_shop("there is a majority", |it| it["state"] == "stopped").await;
+    let ago = format!("{}ms", stopped.elapsed().as_millis());
+    other.run(&["app", "restore", "shop", "--at", &ago, "--yes"]).ok();
+    other.run(&["app", "start", "shop"]).ok();
+    let seen = shop.home.path().join("seen");
+    shop.until("it starts", || seen.exists()).await;
+    assert_eq!(fs::read_to_string(seen).unwrap(), "1");
+}
+
+#[tokio::test]
 async fn the_state_before_a_change_by_hand_stays_in_the_history() {
     let shop = ShopCluster::started().await;
     let run = |statement: &str| {
