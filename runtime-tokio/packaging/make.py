@@ -100,7 +100,7 @@ def build(architecture: str) -> Path:
     environment = {f"{prefix}_RUSTFLAGS": " ".join(flags)}
     if machine != platform.machine():
         environment[f"{prefix}_LINKER"] = os.environ.get(f"{prefix}_LINKER", f"{machine}-linux-gnu-gcc")
-    selection = ["-p", "quorate", "--features", "mount", "--target", target]
+    selection = ["-p", "quorate", "--target", target]
     run("cargo", "build", "--profile", "dist", "--locked", *selection, cwd=ROOT, **environment)
     folder = json.loads(run("cargo", "metadata", "--format-version=1", "--no-deps"))["target_directory"]
     return Path(folder) / target / "dist/quorate"
@@ -396,7 +396,7 @@ def installer(release: Release, scratch: Path) -> list[Path]:
 
 def sbom(release: Release, _scratch: Path) -> list[Path]:
     """Lists the dependencies as a software bill of materials, in CycloneDX format."""
-    selection = ["-p", "quorate", "--features", "mount", "-e", "normal"]
+    selection = ["-p", "quorate", "-e", "normal"]
     listed = run("cargo", "tree", "--locked", *selection, "--prefix", "none", "--format", "{p}|{l}")
     found = sorted({re.sub(r" \((\*|proc-macro|/[^)]*)\)", "", line) for line in listed.splitlines() if line})
     parts: list[dict[str, Any]] = []

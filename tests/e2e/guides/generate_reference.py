@@ -94,8 +94,8 @@ def get(port: int, route: str) -> str:
 
 # Commands
 
-# `sim` is another program, and only some builds have `mount`.
-OMITTED_COMMANDS = ("help", "sim", "mount")
+# `sim` is another program.
+OMITTED_COMMANDS = ("help", "sim")
 # Where an entry of a list of options or commands goes on: in indented lines, or after a blank one.
 CONTINUATION = r".*\n(?:\n? {10,}.*\n)*"
 GLOBAL_OPTION = re.compile(rf"^ +(?:--data|--store|--json|-v, --verbose|-h, --help)\b{CONTINUATION}", re.MULTILINE)

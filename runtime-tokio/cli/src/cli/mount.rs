@@ -54,7 +54,7 @@ pub(super) async fn run(data: &Path, args: MountArgs) -> Result<(), Failure> {
 #[cfg(not(all(feature = "mount", target_os = "linux")))]
 pub(super) async fn run(_: &Path, args: MountArgs) -> Result<(), Failure> {
     let message = format!(
-        "cannot mount {}: that needs Linux, and a binary built with `--features mount`",
+        "cannot mount {}: that needs Linux, and a binary with the default feature `mount`",
         args.directory.display()
     );
     Err(Failure::usage(message))

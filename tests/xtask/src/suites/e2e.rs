@@ -230,11 +230,7 @@ pub(crate) fn traces(cx: &Context) -> Result {
 pub(crate) fn mount(cx: &Context) -> Result {
     tools::require(Path::new("/dev/fuse").exists(), "/dev/fuse is missing")?;
     tools::programs(cx, &["rsync", "vi"], "rsync vim-tiny")?;
-    if cx.input.binary.is_none() {
-        cmd!(cx.sh, "cargo build --bin quorate --features quorate/mount").run()?;
-        cmd!(cx.sh, "cargo test -p quorate-mount").run()?;
-    }
-    let binary = cx.input.binary.clone().unwrap_or_else(|| cx.target.join("debug/quorate"));
+    let binary = cx.binary()?;
     let tests = cmd!(cx.sh, "python3 tests/e2e/mount/test_mount.py").args(&cx.input.args);
     Ok(tests.env("QUORATE", binary).run()?)
 }

@@ -12,13 +12,8 @@ pub(crate) fn format(cx: &Context) -> Result {
 
 pub(crate) fn clippy(cx: &Context) -> Result {
     // The excluded packages have heavy dependencies, and are left to the suite `platforms`.
-    let scope = &[
-        "--keep-going",
-        "--workspace",
-        "--exclude=quorate-mobile*",
-        "--exclude=quorate-mount",
-        "--exclude=quorate-relays",
-    ];
+    let scope =
+        &["--keep-going", "--workspace", "--exclude=quorate-mobile*", "--exclude=quorate-relays"];
     cmd!(cx.sh, "cargo clippy {scope...} --all-targets -- -D warnings").run()?;
     // `--all-targets` skips the tests with `test = false`, and overrides `--test`.
     Ok(cmd!(cx.sh, "cargo clippy {scope...} --test '*' -- -D warnings").run()?)

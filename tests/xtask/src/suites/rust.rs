@@ -18,7 +18,7 @@ pub(crate) const RUNTIME: &str = "-p quorate-runtime-tokio -p quorate-platform -
     -p quorate-programs -p quorate-replica-host -p quorate-events -p quorate-discovery
     -p quorate-app-host -p quorate-backup -p quorate-bulk -p quorate-capsule -p quorate-prover
     -p quorate-rows -p quorate-database -p quorate-files -p quorate-gate -p quorate-volume-host
-    --features quorate-backup/s3";
+    -p quorate-mount --features quorate-backup/s3";
 const PROCESSES: &str = "-p quorate -p quorate-database -p quorate-gate
     --test processes --test live --test commits --test signals --test differential";
 /// The longest process tests, for which a shorter one or a scenario covers the same feature. Only
