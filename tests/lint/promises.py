@@ -1,6 +1,7 @@
 """Requires that `promises.txt` names the check for every promise in the guarantees and the guides.
 
 A promise is a row in a table of guarantees, or a sentence with "never", "always", "at most" or "before".
+The list may also name promises on other pages, such as the reference. Those pages need not be complete.
 """
 
 import re
@@ -42,20 +43,22 @@ def check_reference(kind: str, file: str | None, text: str) -> Iterator[str]:
 
 
 def main() -> int:
-    pages = [Path("docs/guarantees.md"), *sorted(Path("docs/guides").glob("*.md"))]
+    pages = [Path("docs/guarantees.md"), Path("docs/data-loss.md"), *sorted(Path("docs/guides").glob("*.md"))]
     by_page = {str(page): list(promises(page)) for page in pages}
     listed: set[tuple[str, str]] = set()
     counts: Counter[str] = Counter()
     found: list[str] = []
     page = ""
+    on_page: list[str] = []
     for number, line in enumerate(LIST.read_text().splitlines(), 1):
         place = f"{LIST}:{number}"
         if line.startswith("["):
             page = line.strip("[] ")
+            on_page = list(promises(Path(page))) if Path(page).is_file() else []
         elif entry := ENTRY.fullmatch(line):
             kind, quotation, file, text = entry.groups()
             counts[kind] += 1
-            quoted = {(page, it) for it in by_page.get(page, []) if squeeze(quotation) in it}
+            quoted = {(page, it) for it in on_page if squeeze(quotation) in it}
             listed |= quoted
             if not quoted:
                 found.append(f'{place}: no promise in {page} has "{quotation}": quote it again, or remove the line')
