@@ -13,6 +13,7 @@ mod logs;
 mod moves;
 mod nodes;
 pub(crate) mod overview;
+pub(crate) mod remote_restore;
 mod replicas;
 mod restore;
 pub(crate) mod restoring;
@@ -127,7 +128,8 @@ pub(super) async fn answer(
         AppAsk::Start { name } => apps.perform(&name, Action::Start).await,
         AppAsk::Remove { name } => apps.remove(&name).await,
         AppAsk::Restore { name, database, at_ms, from, yes } => {
-            apps.restore(&name, database.as_ref(), restore::source(at_ms, from)?, yes).await
+            let source = restore::source(at_ms, from)?;
+            boxed(|| apps.restore(&name, database.as_ref(), source, yes)).await
         }
         AppAsk::ImportVolume { name, volume, from, overwrite } => {
             apps.import_volume(&name, volume, from, overwrite).await

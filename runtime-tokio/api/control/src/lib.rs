@@ -72,4 +72,6 @@ pub mod writing;
 mod zone;
 
 #[doc(hidden)]
+pub use app::remote_restore::serve as serve_restores;
+#[doc(hidden)]
 pub use doctor::peers::serve as serve_health;

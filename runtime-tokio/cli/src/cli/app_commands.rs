@@ -148,8 +148,8 @@ pub(super) enum AppCommand {
     },
     /// Start a stopped application
     Start(AppName),
-    /// Restore an application's volumes or SQLite database to a point in time or from a file. Run this on the
-    /// primary; the replicas follow
+    /// Restore an application's volumes or SQLite database to a point in time or from a file. A time works on
+    /// any node, and a file on the primary; the replicas follow
     #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from", "before_release"]))]
     Restore {
         /// The application's name

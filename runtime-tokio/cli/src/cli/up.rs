@@ -347,6 +347,8 @@ impl Daemon {
         let auditing = AbortOnDropHandle::new(task::spawn(auditing));
         let reporting = quorate_control::serve_health(self.hosted(data));
         let reporting = AbortOnDropHandle::new(task::spawn(reporting));
+        let restoring = quorate_control::serve_restores(self.hosted(data));
+        let restoring = AbortOnDropHandle::new(task::spawn(restoring));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
             AbortOnDropHandle::new(task::spawn(apps.handle().trace_moves(moves)))
@@ -374,7 +376,7 @@ impl Daemon {
             service::stopping();
         }
         listener.iter().for_each(Door::announce_shutdown);
-        drop((backing_up, scrubbing, reporting));
+        drop((backing_up, scrubbing, reporting, restoring));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
             stop_apps(apps, signals).await;

@@ -7,10 +7,12 @@ use quorate_app_host::{Database, RestoreError, Source};
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_core::procedures::Error;
 use quorate_core::procedures::restore::{self, History, Plan};
 use quorate_runtime_tokio::task;
 use tokio::time::timeout;
 
+use super::remote_restore::TimedRestore;
 use super::status::NodeNames;
 use super::swapping::LocalReplicas;
 use super::{Apps, node_names};
@@ -64,6 +66,7 @@ impl History for LocalHistory<'_> {
 }
 
 impl Apps<'_> {
+    /// Restores on this node, or forwards a restore to a time that only another node can perform.
     pub(super) async fn restore(
         &self,
         name: &Name,
@@ -71,12 +74,57 @@ impl Apps<'_> {
         source: Source,
         yes: bool,
     ) -> Result<(), Failure> {
+        let me = self.hosted.node.id();
         let names = node_names(self.hosted).await?;
-        let failed = |error| procedure_failure(self.hosted.node.id(), name, error, &names);
-        let at_ms = if let Source::Time(at_ms) = source { Some(at_ms) } else { None };
-        let history = LocalHistory { apps: self, names: &names, source: &source };
-        let plan = restore::plan(&self.registry, &history, name, database, at_ms).await;
-        let plan = plan.map_err(failed)?;
+        let error = match self.plan_restore(name, database, &source, &names).await {
+            Ok(plan) => return self.perform_restore(plan, source, yes, &names).await,
+            Err(error) => error,
+        };
+        if let (Source::Time(at_ms), Error::Refused(_) | Error::Host(_)) = (source, &error) {
+            let timed =
+                TimedRestore { name: name.clone(), database: database.cloned(), at_ms, yes };
+            if let Some(node) = timed.site(&self.view().await?, me, &error) {
+                return self.send(timed.forward(self.hosted, node, &names.node(node)).await?).await;
+            }
+        }
+        Err(procedure_failure(me, name, error, &names))
+    }
+
+    pub(super) async fn restore_here(
+        &self,
+        name: &Name,
+        database: Option<&Name>,
+        source: Source,
+        yes: bool,
+    ) -> Result<(), Failure> {
+        let names = node_names(self.hosted).await?;
+        let plan = self.plan_restore(name, database, &source, &names).await;
+        let plan = plan.map_err(|it| procedure_failure(self.hosted.node.id(), name, it, &names))?;
+        self.perform_restore(plan, source, yes, &names).await
+    }
+
+    async fn plan_restore(
+        &self,
+        name: &Name,
+        database: Option<&Name>,
+        source: &Source,
+        names: &NodeNames,
+    ) -> Result<Plan, Error<Failure>> {
+        let at_ms = if let Source::Time(at_ms) = source { Some(*at_ms) } else { None };
+        let history = LocalHistory { apps: self, names, source };
+        restore::plan(&self.registry, &history, name, database, at_ms).await
+    }
+
+    /// Performs a plan, or only describes it unless `yes`.
+    async fn perform_restore(
+        &self,
+        plan: Plan,
+        source: Source,
+        yes: bool,
+        names: &NodeNames,
+    ) -> Result<(), Failure> {
+        let name = &plan.app.definition.name;
+        let failed = |error| procedure_failure(self.hosted.node.id(), name, error, names);
         if !yes {
             return self.send(AppAnswer::Restores(document(&plan, &source))).await;
         }
