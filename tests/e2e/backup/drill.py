@@ -1,7 +1,7 @@
 """A disaster drill: drill.py QUORATE [RCLONE]
 
 A cluster that uses every feature is backed up under load, to a folder and, with rclone, to S3. All its disks are deleted.
-It is restored by the commands in docs/guides/backups.md, and everything must read the same.
+It is restored by the commands in docs/reference/backups.md, and everything must read the same.
 """
 
 import json
@@ -19,7 +19,7 @@ from pathlib import Path
 from quorate_harness import ROOT, Node, form_cluster, until
 from s3 import serve_s3
 
-GUIDE = ROOT / "docs/guides/backups.md"
+GUIDE = ROOT / "docs/reference/backups.md"
 NAMES = ["alpha", "beta", "gamma"]
 # The keys that the load writes, which differ between the backup and the end of the old cluster.
 LOAD = "load/"
