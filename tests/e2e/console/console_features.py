@@ -1,14 +1,18 @@
 """The views of optional features, each with that feature in use."""
 
+import json
 import os
+import re
 import subprocess
-from contextlib import suppress
+import sys
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from urllib.request import urlopen
 
-from console_site import Console, Site
+from console_site import MARKUP, Console, Site
 from console_views import Inspector
-from playwright.sync_api import expect
-from quorate_harness import Node, Process, until
+from playwright.sync_api import Response, expect
+from quorate_harness import TIMEOUT_S, Node, Process, free_address, free_port, until
 
 
 def locks_leases_and_history(site: Site, console: Console, inspector: Inspector) -> None:
@@ -133,6 +137,99 @@ def jobs(site: Site, console: Console, inspector: Inspector) -> None:
     site.ada.run("app", "remove", "reports")
 
 
+def secrets(site: Site, console: Console, inspector: Inspector) -> None:
+    received = site.home / "received"
+    responses: list[Response] = []
+    console.page.on("response", lambda it: responses.append(it))
+
+    def enter(value: str) -> None:
+        field = console.dialog.get_by_label("Value")
+        field.fill(value)
+        expect(field).to_have_css("-webkit-text-security", "disc")
+        assert "hush" not in console.dialog.inner_text()
+
+    console.go("Secrets")
+    console.press("New secret")
+    console.dialog.get_by_label("Name").fill("not a name")
+    enter("hush one")
+    console.dialog.get_by_role("button", name="Set").click()
+    expect(console.dialog.get_by_role("alert")).to_contain_text("name")
+    console.dialog.get_by_label("Name").fill("LICENCE")
+    console.confirm("Set", "quorate secret set LICENCE")
+    site.audited("set secret", "LICENCE")
+    script = f'printf %s "$LICENCE" > {received}; exec sleep 1000000'
+    site.apply("licensed", f"run = ['sh', '-c', '{script}']\nsecrets = ['LICENCE']")
+    until("the program has the value", lambda: received.exists() and received.read_text() == "hush one")
+    expect(console.main.get_by_role("row", name="LICENCE")).to_contain_text("licensed")
+    inspector.inspect(console, "used secrets")
+    console.press("Replace")
+    expect(console.dialog).to_contain_text("It is used by licensed")
+    expect(console.dialog.get_by_label("Value")).to_have_value("")
+    enter("hush two\nü")
+    inspector.inspect(console, "secret dialog")
+    console.confirm("Set", "quorate secret set LICENCE")
+    until("the program has the new value", lambda: received.read_text() == "hush two\nü")
+    answers = [it.text() for it in responses if "/v1/secrets" in it.url]
+    assert answers and not any("hush" in it for it in [*answers, console.page.content(), site.ada.run("audit")])
+    with site.console(f"http://{site.ada.http}/#/secrets", is_remote=True) as visitor:
+        visitor.sign_in(site.ada.text("token", "create", "keys"))
+        visitor.shows("LICENCE")
+        expect(visitor.main.get_by_role("button")).to_have_count(0)
+    site.ada.run("app", "remove", "licensed")
+    console.press("Remove")
+    console.confirm("Remove", "quorate secret remove LICENCE")
+    assert not site.ada.documents("secret", "list")
+
+
+def traffic_and_the_access_log(site: Site, _: Console, inspector: Inspector) -> None:
+    ingress = free_address()
+    port = free_port()
+    flags = ["--apps", "--ingress", "--ingress-http", ingress, "--ingress-https", "off"]
+
+    def status_of(method: str, path: str) -> int:
+        with closing(HTTPConnection(ingress, timeout=TIMEOUT_S)) as connection:
+            connection.request(method, path, headers={"Host": "site.test", "User-Agent": MARKUP})
+            return connection.getresponse().status
+
+    (site.home / "empty").mkdir()
+    with Node(site.ada.binary, site.home / "front", *flags).start() as node:
+        node.run("cluster", "init")
+        run = json.dumps(
+            [sys.executable, "-m", "http.server", "-b", "127.0.0.1", "-d", str(site.home / "empty"), str(port)]
+        )
+        definition = f'name = "site"\nrun = {run}\nhttp = {{ port = {port}, host = "site.test" }}'
+        node.run("app", "apply", "-", input=definition)
+        with site.console(f"http://{node.http}/#/apps/site/logs?log=access") as console:
+            console.shows("No request yet")
+            until("the site answers", lambda: status_of("GET", "/") == 200)
+            console.open("apps/site")
+            requests = console.graph("Requests")
+            errors = console.graph("Errors")
+
+            def shows_errors() -> bool:
+                answers = [status_of("GET", "/"), status_of("GET", "/missing"), status_of("DELETE", "/")]
+                assert answers == [200, 404, 501]
+                rates = errors.locator(".legend b").all_inner_texts()
+                return len(rates) == 2 and not {"0/s", "–"} & set(rates)
+
+            until("both kinds of errors have a rate", shows_errors)
+            expect(requests.locator("small")).to_contain_text(re.compile(r"Peak (?!0/s)[\d.]+/s"))
+            expect(console.panel("Traffic").locator(".legend").last).to_have_text(re.compile(r"p99 [\d.]+ m?s"))
+            inspector.inspect(console, "used traffic")
+            console.main.get_by_role("link", name="Access log").click()
+            log = console.main.get_by_role("region", name="Access log")
+            expect(log).to_contain_text("501 DELETE site.test/")
+            expect(log).to_contain_text(MARKUP)
+            assert console.page.locator("img").count() == 0
+            inspector.inspect(console, "used access log")
+            console.main.get_by_role("searchbox").fill("/live")
+            assert status_of("GET", "/live") == 404
+            expect(log.locator("bdi")).to_have_text([re.compile("^404 GET site.test/live")])
+            console.main.get_by_role("searchbox").fill("")
+            console.main.get_by_label("Log", exact=True).select_option(label="Output")
+            expect(console.main.get_by_role("region", name="Output")).to_contain_text('"GET /live HTTP/1.1"')
+
+
 def faults(site: Site, console: Console, inspector: Inspector) -> None:
     expect(console.main.get_by_role("heading", name="Inject faults")).to_have_count(0)
     dev = [site.ada.binary, "dev", "--dir", site.home / "dev"]
@@ -162,4 +259,13 @@ def faults(site: Site, console: Console, inspector: Inspector) -> None:
             expect(row).to_contain_text("running")
 
 
-FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts, jobs, faults]
+FEATURES = [
+    locks_leases_and_history,
+    zones,
+    backups_and_mirrors,
+    rollouts,
+    jobs,
+    secrets,
+    traffic_and_the_access_log,
+    faults,
+]

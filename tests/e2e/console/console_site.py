@@ -103,12 +103,18 @@ class Console:
     def dialog(self) -> Locator:
         return self.page.get_by_role("dialog")
 
+    def panel(self, title: str) -> Locator:
+        return self.main.locator("section.panel").filter(has=self.page.get_by_role("heading", name=title, exact=True))
+
+    def graph(self, title: str) -> Locator:
+        return self.main.get_by_role("figure").filter(has=self.page.get_by_text(title, exact=True))
+
     def go(self, section: str, *links: str) -> None:
         """Opens a section, and follows links from there."""
         sections = self.page.get_by_role("navigation", name="Sections")
         sections.get_by_role("link", name=section).click()
         expect(sections.get_by_role("link", name=section)).to_have_attribute("aria-current", "page")
-        if section != "Overview":
+        if section not in ("Overview", "Status"):
             expect(self.main.get_by_role("heading", level=1)).to_have_text(section)
         for link in links:
             self.main.get_by_role("link", name=link, exact=True).first.click()

@@ -122,10 +122,12 @@ def restore_to_a_point_in_time(site: Site, console: Console) -> None:
     until("shop has a history", lambda: site.orders()[-1] - site.orders()[0] > 4 * RESTORE_POINT_S)
     before = site.orders()
     point = int(time.time()) - RESTORE_POINT_S
+    # This node is not the primary.
+    console.page.goto(f"http://{site.nodes['ben'].http}/")
     console.go("Applications", "shop", "Restore")
     console.press("12 hours ago")
     console.press("Review restore")
-    expect(console.main.locator(".notice.bad")).to_be_visible()
+    expect(console.main.locator(".notice.bad")).to_contain_text("On ada: this node has no history")
     console.main.get_by_label("Time (UTC)").fill(f"{datetime.fromtimestamp(point, UTC):%FT%T}".removesuffix(":00"))
     console.press("Review restore")
     expect(console.dialog).to_contain_text("All later commits are undone")
@@ -143,6 +145,31 @@ def restore_to_a_point_in_time(site: Site, console: Console) -> None:
     expect(console.main.get_by_label("Node")).to_contain_text("ada")
     site.ada.run("app", "start", "shop")
     until("shop runs again", lambda: site.ready_on("shop"))
+
+
+def restore_on_a_node_without_a_replica(site: Site, _: Console) -> None:
+    with Node(site.ada.binary, site.home / "desk") as desk:
+        desk.start().join(site.ada)
+        site.ada.retry("cluster", "add", desk.id, "--learner")
+        point = time.time()
+        until("shop has later restore points", lambda: site.orders()[-1] > point + 2 * RESTORE_POINT_S)
+        before = site.orders()
+        site.ada.run("app", "stop", "shop")
+        at = int(point) + RESTORE_POINT_S
+        view = f"http://{desk.http}/#/apps/shop/data?at={datetime.fromtimestamp(at, UTC):%FT%T}"
+        with site.console(view) as console:
+            console.press("Review restore")
+            console.confirm("Restore", "quorate app restore shop --at")
+            console.press("Start")
+            console.confirm("Start", "quorate app start shop")
+        until("shop runs again", lambda: site.ready_on("shop"))
+        site.ada.retry("app", "move", "shop", "ada")
+        until("shop runs on ada", lambda: site.ready_on("shop") == {"ada"})
+        kept = set(site.orders())
+        assert before[0] in kept
+        assert not kept & {it for it in before if it > at}
+        site.ada.run("cluster", "remove", desk.id)
+        site.ada.run("remove", desk.id)
 
 
 def edit_a_registry_key(site: Site, console: Console) -> None:
@@ -297,6 +324,7 @@ TASKS = [
     drain_a_node,
     stop_and_start_by_keyboard,
     restore_to_a_point_in_time,
+    restore_on_a_node_without_a_replica,
     edit_a_registry_key,
     resolve_a_conflict,
     create_and_revoke_a_token,

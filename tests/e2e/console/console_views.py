@@ -16,6 +16,7 @@ from quorate_harness import TIMEOUT_S, until
 
 VIEWS = [
     "overview",
+    "status",
     "apps",
     "apps/shop",
     "apps/shop/deploys",
@@ -38,6 +39,7 @@ VIEWS = [
     "zones",
     "rollouts",
     "mirrors",
+    "secrets",
     "tokens",
     "audit",
 ]
@@ -82,14 +84,32 @@ def healthy_views(site: Site, console: Console, inspector: Inspector) -> None:
     site.ada.run("put", "motd", "hello")
     expect(console.main.get_by_role("heading", level=1)).to_have_text("Healthy")
     sections = console.page.get_by_role("navigation", name="Sections").get_by_role("link")
-    used = ["Overview", "Applications", "Nodes", "Services", "Registry", "Stores", "Tokens", "Audit log"]
-    expect(sections).to_have_text(used)
+    used = ["Overview", "Status", "Applications", "Nodes", "Services", "Registry", "Stores", "Secrets", "Tokens"]
+    expect(sections).to_have_text([*used, "Audit log"])
     inspector.inspect_all(console, "healthy")
     console.open("apps/shop/definition")
     console.press("Edit")
     editor = console.dialog.get_by_label("Definition")
     editor.fill(editor.input_value().replace('ttl = "5s"', 'ttl = "3s"'))
     inspector.inspect(console, "dialog")
+
+
+def graphs_have_axes(_: Site, console: Console, inspector: Inspector) -> None:
+    console.open("apps/shop")
+    memory = console.graph("Memory on ada")
+    expect(memory.locator(".values span")).to_have_text([re.compile(r"^[\d.]+ MiB$")] * 2 + [re.compile("^0 B$")])
+    expect(console.graph("CPU on ada").locator(".values span")).to_have_text([re.compile(r"^\d+ %$")] * 3)
+    expect(memory.locator(".times text").first).to_have_text(re.compile(r"^\d\d:\d\d(:\d\d)?$"))
+    # The end of the curve, read off the axis, is the latest value.
+    top, line, latest = memory.evaluate(
+        """(it) => [it.querySelector('.values span').textContent,
+            [...it.querySelectorAll('.line')].at(-1).getAttribute('d'), it.querySelector('strong').textContent]"""
+    )
+    height = 1 - float(line.removesuffix("h0").split()[-1]) / 100
+    assert abs(height * float(top.split()[0]) - float(latest.split()[0])) < 0.1, (top, line, latest)
+    console.graph("Commits").scroll_into_view_if_needed()
+    expect(console.graph("Commits").locator(".times text").first).to_be_visible()
+    inspector.inspect(console, "graphs")
 
 
 def markup_stays_text(site: Site, console: Console, _: Inspector) -> None:
@@ -227,6 +247,9 @@ def outages(site: Site, console: Console, inspector: Inspector) -> None:
     console.shows("No leader")
     agrees_with_status(site, console, "failing")
     inspector.inspect_all(console, "leaderless")
+    console.open("status")
+    expect(console.panel("Applications")).to_contain_text("the last state that it knew")
+    expect(console.panel("Applications").get_by_role("row", name="shop")).to_contain_text("was ")
     console.open("registry?key=config/mode")
     expect(console.main.locator("pre")).to_have_text(site.ada.text("reg", "get", "config/mode", "--local"))
     console.open("apps/shop")
@@ -252,6 +275,7 @@ def outages(site: Site, console: Console, inspector: Inspector) -> None:
 
 CHECKS = [
     healthy_views,
+    graphs_have_axes,
     markup_stays_text,
     every_key_is_on_one_page,
     tokens_behind_a_proxy,

@@ -11,6 +11,7 @@ from pathlib import Path
 from console_failures import failures
 from console_features import FEATURES
 from console_site import Console, Site, running_site
+from console_status import STATUS
 from console_tasks import TASKS
 from console_views import CHECKS, Inspector
 from playwright.sync_api import expect, sync_playwright
@@ -31,7 +32,7 @@ def main() -> None:
         check(site, console, inspector)
 
     steps: dict[str, Callable[[Site, Console], None]] = {it.__name__: it for it in TASKS}
-    steps |= {it.__name__: partial(inspecting, it) for it in [*CHECKS, failures, *FEATURES]}
+    steps |= {it.__name__: partial(inspecting, it) for it in [*CHECKS, *STATUS, failures, *FEATURES]}
     if unknown := set(options.names) - steps.keys():
         parser.error(f"unknown: {', '.join(unknown)}; there are: {', '.join(steps)}")
 

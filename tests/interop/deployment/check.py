@@ -113,27 +113,25 @@ def discovered(program: Path, home: Path) -> None:
 
 
 def check_page(node: Node, home: Path, pictures: Path) -> None:
-    """The page shows a conflict, and a click settles it."""
+    """The status view shows a conflict, and that it has been settled elsewhere."""
     address = f"http://{node.http}/#status"
+    conflict = "document.querySelector('a.key')?.innerText === 'colour'"
     with Browser(home / "desktop", 1280, 900) as browser:
         browser.open(address)
-        browser.until("document.querySelectorAll('#conflicts button').length === 2")
+        browser.until(conflict)
         browser.picture(pictures / "desktop.png")
-        browser.value("document.querySelector('#conflicts button').click()")
-        browser.until("document.querySelectorAll('#conflicts button').length === 0")
-        assert node.run("heads", "colour").count("\n") == 1
-        # The page shows external changes without a reload.
-        node.run("put", "seen", "<b>live</b>")
-        browser.until("document.getElementById('keys').innerText.includes('<b>live</b>')")
+        node.run("put", "colour", "green")
+        browser.until(f"!({conflict})")
     for name, width, dark in [("phone", 390, False), ("dark", 1280, True)]:
         with Browser(home / name, width, 844, dark) as browser:
             browser.open(address)
+            browser.until("document.querySelector('table') !== null")
             assert browser.value("document.documentElement.scrollWidth <= innerWidth"), f"{name}: wider than the screen"
             browser.picture(pictures / f"{name}.png")
 
 
 def proxied(node: Node, home: Path) -> None:
-    """Behind a bare nginx of the node's own user, under a sub-path, the page asks for a token and then works."""
+    """Behind a bare nginx of the node's own user, under a sub-path, the console asks for a token and then works."""
     if not shutil.which("nginx"):
         print("NOT RUN: the page behind a proxy, which needs nginx")
         return
@@ -152,16 +150,20 @@ def proxied(node: Node, home: Path) -> None:
             with Browser(home / f"proxied-{store}", 1280, 900) as browser:
                 browser.open(f"http://127.0.0.1:{port}{path}#status")
                 assert browser.value("document.styleSheets[0].cssRules.length > 0")
-                browser.value(f"secret.value = '{token}'; document.querySelector('#token button').click()")
-                browser.until("document.querySelector('#put form') !== null")
+                browser.until("document.querySelector('[name=token]') !== null")
+                browser.value(f"document.forms[0].token.value = '{token}'; document.forms[0].requestSubmit()")
+                browser.until("document.querySelector('table') !== null")
+                browser.value("location.hash = 'keys'")
+                browser.until("document.querySelector('button.primary')?.innerText === 'New key'")
                 browser.value(
-                    "const form = document.querySelector('#put form'); form.elements.key.value = 'behind';"
-                    "form.elements.value.value = 'proxy'; form.requestSubmit()"
+                    "document.querySelector('button.primary').click();"
+                    "for (const [name, value] of [['key', 'behind'], ['value', 'proxy']]) {"
+                    "  const field = document.forms[0].elements[name]; field.value = value;"
+                    "  field.dispatchEvent(new Event('input', { bubbles: true }));"
+                    "} document.forms[0].requestSubmit()"
                 )
-                browser.until("document.getElementById('keys').innerText.includes('behind')")
+                browser.until("document.querySelector('table')?.innerText.includes('behind')")
                 assert node.text("--store", store, "get", "behind") == "proxy"
-                browser.value("prefix.value = 'beh'; prefix.form.requestSubmit()")
-                browser.until("location.search === '?prefix=beh' && document.getElementById('keys') !== null")
                 assert browser.value("location.pathname") == path
                 assert browser.value("[...document.links].every((link) => link.pathname.startsWith('/kv/'))")
 

@@ -50,7 +50,7 @@ def metrics(node: Node) -> str:
 
 
 def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
-    """The page shows the failover without a reload, and fits every screen."""
+    """The status view shows the failover without a reload, and fits every screen."""
 
     def capture(moment: str, condition: str) -> None:
         browser.until(condition)
@@ -59,15 +59,15 @@ def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
             assert browser.value(f"document.documentElement.scrollWidth <= {width}"), f"{name} is too wide"
             browser.picture(pictures / f"failover-{moment}-{name}.png")
 
-    shop = "[...document.querySelectorAll('.apps > li')].find((it) => it.querySelector('h3').innerText === 'shop')"
-    failovers = "moves.innerText.split('shop failed over from cai').length"
+    shop = "[...document.querySelectorAll('tbody tr')].find((it) => it.querySelector('a')?.innerText === 'shop')"
+    failovers = "document.body.innerText.split('failed over from cai').length"
     browser.open(f"http://{nodes['ada'].http}/#status")
-    browser.until("document.querySelector('#apps .problem h3')?.innerText === 'worker'")
+    browser.until("document.querySelector('tbody tr a')?.innerText === 'worker'")
     nodes["ada"].run("app", "move", "shop", "cai")
-    capture("before", f"{shop}.querySelector('.serves')?.innerText === 'cai ready'")
+    capture("before", rf"/cai\s+ready/.test({shop}.innerText)")
     before = browser.value(failovers)
     nodes["cai"].kill()
-    capture("during", f"/cai (unreachable|down)/.test({shop}.innerText)")
+    capture("during", rf"/cai\s+(unreachable|down)/.test({shop}.innerText)")
     capture("after", f"{failovers} > {before}")
 
 

@@ -56,7 +56,7 @@ pub enum Auth {
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionInfo {
     peer: SocketAddr,
-    pub(super) here: SocketAddr,
+    here: SocketAddr,
     /// Whether the connection uses TLS, so that the client has verified the host name against the
     /// certificate.
     secure: bool,
@@ -332,7 +332,7 @@ async fn admit(
         return Ok(());
     }
     match check_host_and_origin(&ends, &parts.headers) {
-        // The web page explains how to authenticate, so serve it under any host name, as
+        // The console explains how to authenticate, so serve it under any host name, as
         // unauthenticated.
         Err(_) if needs == Permission::Whoever => {
             parts.extensions.insert(Caller::default());

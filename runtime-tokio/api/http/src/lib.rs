@@ -61,7 +61,6 @@ mod mirrors;
 mod openapi;
 mod operation;
 mod owner;
-mod page;
 mod problem;
 mod proofs;
 mod proxies;

@@ -22,9 +22,9 @@ use tower_http::cors::CorsLayer;
 use tracing::{Instrument, Span, debug, info, warn};
 
 use super::access::{Auth, ConnectionInfo};
+use super::console::Root;
 use super::cors::Origins;
 use super::hangup::{HangupStream, Waiting};
-use super::page::Root;
 use super::problem::Problem;
 use super::store_routers::StoreRouters;
 use super::tls::{Certificate, Tls};

@@ -1,5 +1,5 @@
 //! Routes requests to secondary stores. A path under `/v1/stores/NAME` is served by that store
-//! exactly as `/v1/stores/main` is by the main store, and `/stores/NAME` is its web page. Each
+//! exactly as `/v1/stores/main` is by the main store, and `/stores/NAME` is its console. Each
 //! store has its own access tokens, which are not valid for any other store.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use quorate_control::hosted::{Hosted, Provers};
 use quorate_control::protocol::{Code, Failure};
 
 const ALL: &str = "/v1/stores/";
-/// The path prefix of the secondary stores' web pages.
+/// The path prefix of the secondary stores' consoles.
 const PAGES: &str = "/stores/";
 
 /// The routers of the secondary stores, created on first use.
@@ -106,7 +106,8 @@ fn in_store(uri: &str) -> Option<(&str, String)> {
     let rest = uri.strip_prefix(PAGES)?;
     let (name, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let path = rest.split('?').next().unwrap_or_default();
-    let is_page = !name.is_empty() && matches!(path, "" | "/" | "/page/now");
+    let is_page = !name.is_empty()
+        && matches!(path, "" | "/" | "/console/session" | "/console/status" | "/page/now");
     is_page
         .then(|| (name, if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") }))
 }
@@ -142,7 +143,7 @@ mod tests {
             ("/v1/stores/late/keys/a?b=c", "late /v1/stores/main/keys/a?b=c"),
             ("/stores/late", "late /"),
             ("/stores/late?prefix=a/b", "late /?prefix=a/b"),
-            ("/stores/late/page/now?after=b", "late /page/now?after=b"),
+            ("/stores/late/console/status", "late /console/status"),
         ] {
             assert_eq!(first(path).as_deref(), Some(inner_path), "{path}");
         }

@@ -9,8 +9,6 @@ use axum::response::Response;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::node::read::KeyState;
 
-use super::Front;
-use super::extract::Key;
 use super::problem::Problem;
 use quorate_control::protocol::Code;
 
@@ -58,13 +56,6 @@ pub(super) fn matches_tag(list: &HeaderValue, tag: &str) -> bool {
 }
 
 /// Returns the entity tag of a key, or `None` if the key has no value.
-pub(super) async fn tag(state: &Front, key: &Key) -> Result<Option<String>, Problem> {
-    // The heads need not be durable yet: if a crash undoes them, the tag matches nothing, and the
-    // client reads again.
-    let key_state = state.hosted.node.stands_at(&key.0).await?;
-    Ok(tag_in(&key_state))
-}
-
 pub(super) fn tag_in(key_state: &KeyState) -> Option<String> {
     let heads = || key_state.heads.iter().map(Hash::to_string).collect::<Vec<_>>();
     key_state.holds.then(|| tag_of(&heads()))

@@ -15,7 +15,7 @@ use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk, ZoneDoc};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::report::Overview;
 
-/// Timeout of the zone status for the page and the metrics, which are better incomplete than slow.
+/// Timeout of the zone status for the metrics, which are better incomplete than slow.
 const MONITORING_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default, Deserialize)]

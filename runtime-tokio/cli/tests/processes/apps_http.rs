@@ -1,4 +1,4 @@
-//! Applications, nodes and zones over HTTP: the routes, who may use them, the metrics and the page.
+//! Applications, nodes and zones over HTTP: the routes, who may use them, the metrics and the status view.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -132,7 +132,7 @@ async fn a_token_reads_only_the_status_and_a_stranger_nothing() {
         "zones/shop",
     ];
     assert_eq!(readable, status.map(|path| format!("GET /v1/{path}")));
-    for path in ["/", "/metrics", "/v1/apps"] {
+    for path in ["/console/status", "/metrics", "/v1/apps"] {
         let body = |header| request(&node.http(), "GET", path, &[header], "").body;
         assert!(body(&full).contains("shop") && !body(&full).contains("hush"), "{path}");
         for header in [STRANGER, &narrow, "Authorization: Bearer wrong"] {
@@ -160,9 +160,9 @@ async fn restarts_and_failing_health_checks_are_exported_and_shown_first() {
     until(&node, "/metrics", &format!("check_failing{{app=\"web\",node=\"{}\"}} 1\n", node.id))
         .await;
     until(&node, "/metrics", "quorate_app_restarts_total{app=\"worker\"} 5\n").await;
-    let page = send(&node, "GET", "/").body;
-    let order = ["worker", "web", "shop"].map(|name| page.find(&format!("<h3>{name}<")).unwrap());
-    assert!(order.is_sorted(), "{page}");
+    let apps = &send(&node, "GET", "/console/status").json()["apps"];
+    assert_eq!([0, 1, 2].map(|at| &apps[at]["app"]["name"]), ["worker", "web", "shop"], "{apps}");
+    assert!(apps[0]["restarts"].as_u64() >= Some(5), "{apps}");
 }
 
 #[tokio::test]
@@ -187,7 +187,7 @@ async fn every_node_shows_the_same_moves_even_after_its_restart() {
     for node in [&*ada, ben] {
         until(node, "/v1/apps/shop", &format!("\"moves\":{moves}")).await;
     }
-    until(ben, "/", &format!("failed over from {}", &ben.id[..10])).await;
+    assert_eq!(send(ben, "GET", "/console/status").json()["moves"][0]["event"], moves[2]);
     let status = ben.run(&["app", "status", "shop"]).out;
     assert!(status.contains(&format!("failover from {}", &ben.id[..10])), "{status}");
 
@@ -213,7 +213,6 @@ async fn a_promotion_needs_a_confirmation() {
     let ticket = primary.run(&["zone", "invite", "shop"]).ok();
     standby.run(&["zone", "follow", ticket.trim()]).ok();
     until(&standby, "/metrics", "quorate_zone_lag_seconds{app=\"shop\"}").await;
-    until(&standby, "/", "is a standby of zone").await;
     let refused = send(&standby, "POST", "/v1/zones/shop/promote");
     assert_eq!((refused.status, &refused.json()["preview"]["how"]), (409, &json!("moved")));
     assert_eq!(send(&standby, "GET", "/v1/zones").json()[0]["state"], "follows");

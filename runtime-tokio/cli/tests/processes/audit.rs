@@ -47,7 +47,6 @@ fn a_record_has_the_request_id_and_returns_from_a_backup() {
     assert_eq!(made.header("x-request-id"), Some("change-17"));
     let found = request(&node.http(), "GET", "/v1/audit?request_id=change-17", &[], "").json();
     assert_eq!((found.as_array().unwrap().len(), &found[0]["action"]), (1, &"make cluster".into()));
-    assert!(request(&node.http(), "GET", "/", &[], "").body.contains("make cluster"));
     assert_eq!(records(&node, &["--limit", "1"]).len(), 1);
 
     let backup = tempfile::tempdir().unwrap();

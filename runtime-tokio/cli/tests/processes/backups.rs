@@ -181,7 +181,9 @@ async fn the_schedule_keeps_the_latest_and_reports_failures() {
     };
     node.until("three backups were made", |status| number(status) >= 3).await;
     assert!(!node.run(&["backup", "list", text(&folder)]).ok().contains("000001-"));
-    assert!(request(&node.http(), "GET", "/", &[], "").body.contains("<h2>Backups</h2>"));
+    assert!(
+        request(&node.http(), "GET", "/v1/backup/schedule", &[], "").json()["last"].is_object()
+    );
     // Replace the directory with a file. Retry, because a backup may recreate the directory in
     // between.
     let blocked =

@@ -359,7 +359,8 @@ async fn a_restore_reaches_all_replicas_and_can_be_undone() {
             "{done:?}"
         );
     };
-    assert!(restore(1, &["--at", "0s"]).refused(4).contains("runs on"));
+    assert!(restore(1, &["--from", &file]).refused(4).contains("runs on"));
+    assert!(restore(1, &["--at", "2020-02-02 20:20"]).refused(3).contains("its history starts at"));
     assert!(restore(0, &["--at", "2020-02-02 20:20"]).refused(3).contains("its history starts at"));
     assert!(restore(0, &["--at", "2020-02-31 20:20"]).code == 2);
     assert!(restore(0, &["--from", "/no/such/file"]).refused(3).contains("No such file"));
@@ -375,7 +376,8 @@ async fn a_restore_reaches_all_replicas_and_can_be_undone() {
     let earlier = read(&notes).acknowledged.len();
     until(&notes, &nodes, "it commits more", |notes| notes.acknowledged.len() > earlier + 60).await;
     let acked = read(&notes).acknowledged.len() as u64;
-    restored(0, &["--at", &format!("{}s", moment.elapsed().as_secs()), "--yes"]);
+    // A standby forwards the restore to the primary.
+    restored(1, &["--at", &format!("{}s", moment.elapsed().as_secs()), "--yes"]);
     let rows = until_begun(&notes, 2).await;
     assert!((rows.len() as u64) < acked, "{rows:?}");
     // Replicas report periodically, so the status may still predate the restore.

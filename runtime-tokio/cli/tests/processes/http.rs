@@ -227,8 +227,8 @@ fn requests_from_other_hosts_origins_and_proxies_are_refused() {
     assert_eq!(request(&http, "GET", "/metrics", &elsewhere, "").status, 421);
     let page = request(&http, "GET", "/", &elsewhere[1..], "");
     assert!(
-        page.status == 200 && page.body.contains("id=\"token\""),
-        "the page must offer a sign-in form"
+        page.status == 200 && page.body.contains("main.js"),
+        "the console must load, to offer its sign-in form"
     );
     assert!(!page.body.contains(&node.id[..10]), "and nothing else: {page:?}");
 }

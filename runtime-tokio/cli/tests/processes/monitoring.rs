@@ -1,4 +1,4 @@
-//! Observability: the web page, metrics, health endpoints and logs.
+//! Observability: the console, metrics, health endpoints and logs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,28 +27,25 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 }
 
 #[test]
-fn the_page_shows_health_and_escapes_user_data() {
+fn the_addresses_of_the_status_page_lead_to_the_console() {
     let node = place(&[]);
-    node.run(&["put", "<script>alert(1)</script>", "\"><img src=x>\u{202e}"]).ok();
-    let page = get(&node, "/", &[]);
-    assert_eq!((page.status, between(&page.body, "<h1>", "</h1>")), (200, "All checks pass."));
+    let page = get(&node, "/?prefix=x", &[]);
     assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));
-    assert!(page.header("content-security-policy").unwrap().starts_with("default-src 'self'"));
-    assert!(page.body.contains("&lt;script&gt;alert(1)&lt;/script&gt;"));
-    assert!(!page.body.contains("<script>") && !page.body.contains("<img"), "{page:?}");
-    assert!(page.body.contains("&quot;&gt;&lt;img src=x&gt;\\u{202e}"), "{page:?}");
-    for file in ["/page/style.css", "/page/script.js", "/page/icon.svg"] {
-        assert!(page.body.contains(file) && get(&node, file, &[]).status == 200, "{file}");
+    assert_eq!(page.body, get(&node, "/console", &[]).body);
+    for file in ["/page/style.css", "/page/script.js"] {
+        let moved = get(&node, file, &[]);
+        let location = moved.header("location").unwrap().strip_prefix("..").unwrap();
+        assert!(moved.status == 307 && page.body.contains(location), "{moved:?}");
     }
-    let part = get(&node, "/page/now?prefix=x", &[]);
-    assert!(part.body.starts_with("<section") && !part.body.contains("alert(1)"));
+    assert_eq!(get(&node, "/page/icon.svg", &[]).status, 200);
+    assert!(get(&node, "/page/now", &[]).body.contains("reload it"));
 }
 
 #[test]
 fn the_console_is_served_to_anyone_and_learns_what_its_user_may_do() {
     let node = place(&[]);
     let stranger = "X-Forwarded-For: 192.0.2.1";
-    for (path, root) in [("/console", "."), ("/console/", "..")] {
+    for (path, root) in [("/", "."), ("/console", "."), ("/console/", "..")] {
         let shell = get(&node, path, &[stranger]);
         assert!(shell.header("content-security-policy").unwrap().starts_with("default-src 'self'"));
         let script = between(&shell.body, " src=\"", "\"").strip_prefix(root).unwrap();
@@ -71,36 +68,32 @@ fn the_console_is_served_to_anyone_and_learns_what_its_user_may_do() {
 }
 
 #[test]
-fn an_unauthenticated_visitor_sees_only_the_sign_in_page() {
+fn the_status_view_needs_a_token_for_the_whole_store() {
     let node = place(&[]);
-    node.run(&["put", "secret", "hush"]).ok();
     let stranger = "X-Forwarded-For: 192.0.2.1";
-    let page = get(&node, "/", &[stranger]);
-    assert!(page.body.contains("ssh -L") && page.body.contains("id=\"token\""), "{page:?}");
-    assert!(!page.body.contains("hush") && !page.body.contains(&node.id[..10]));
-    assert_eq!(get(&node, "/page/now", &[stranger]).status, 401);
+    assert_eq!(get(&node, "/console/status", &[stranger]).status, 401);
     let token = |args: &[&str]| {
         let made = node.run(&[&["token", "create", "ops", "--read-only"], args].concat()).ok();
         format!("Authorization: Bearer {}", made.trim())
     };
-    let now = get(&node, "/page/now", &[&token(&[])]);
-    assert!(now.body.contains("hush") && !now.body.contains("data-put"), "it may not write");
-    assert_eq!(get(&node, "/page/now", &[&token(&["--prefix", "a/"])]).status, 403);
+    let status = get(&node, "/console/status", &[&token(&[])]).json();
+    assert!(status["checks"].as_array().unwrap().iter().any(|it| it["check"] == "membership"));
+    assert_eq!(get(&node, "/console/status", &[&token(&["--prefix", "a/"])]).status, 403);
 }
 
 #[tokio::test]
-async fn a_conflict_can_be_resolved_on_the_page() {
+async fn the_status_view_lists_the_conflicts_that_its_caller_may_read() {
     let (ada, mut ben) = (place(&[]), TestNode::up());
     ada.admit(&ben);
     ada.run(&["store", "create", "orders"]).ok();
     ada.run(&["--store", "orders", "put", "motd", "from both"]).ok();
     until(&ben, &["--store", "orders", "get", "motd"], "from both").await;
     for store in ["main", "orders"] {
-        resolve_conflict_on_the_page(&ada, &mut ben, store).await;
+        list_and_resolve_a_conflict(&ada, &mut ben, store).await;
     }
 }
 
-async fn resolve_conflict_on_the_page(ada: &TestNode, ben: &mut TestNode, store: &str) {
+async fn list_and_resolve_a_conflict(ada: &TestNode, ben: &mut TestNode, store: &str) {
     let counted = |number: u32| format!("quorate_conflicts{{store=\"{store}\"}} {number}\n");
     ben.synced().await;
     ben.terminate();
@@ -109,27 +102,30 @@ async fn resolve_conflict_on_the_page(ada: &TestNode, ben: &mut TestNode, store:
     ben.start();
     until(ada, &["--store", store, "heads", "motd"], "from ben").await;
     assert!(get(ada, "/metrics", &[]).body.contains(&counted(1)));
+    let conflicts =
+        |path: &str, headers: &[&str]| get(ada, path, headers).json()["conflicts"][store].clone();
+    let listed = json!({ "count": 1, "keys": ["motd"] });
+    assert_eq!(conflicts("/console/status", &[]), listed);
     if store != "main" {
-        let token = ada.run(&["--store", store, "token", "create", "ops"]).ok();
-        let bearer = format!("Authorization: Bearer {}", token.trim());
-        let page = get(ada, &format!("/stores/{store}"), &[&bearer]).body;
-        assert!(page.contains("> from ada</span>") && page.contains(&format!("value=\"{store}\"")));
-        let other = get(ada, "/page/now", &[&bearer]);
-        assert_eq!(other.status, 401, "it is for that store alone");
+        let bearer = |store: &str| {
+            let token = ada.run(&["--store", store, "token", "create", "ops"]).ok();
+            format!("Authorization: Bearer {}", token.trim())
+        };
+        let own = bearer(store);
+        let of_main = bearer("main");
+        let path = format!("/stores/{store}/console/status");
+        assert_eq!(conflicts(&path, &[&own]), listed);
+        assert_eq!(conflicts("/console/status", &[&of_main]), json!({ "count": 1, "keys": null }));
+        assert_eq!(get(ada, "/console/status", &[&own]).status, 401, "it is for that store alone");
+        assert_eq!(get(ada, &path, &[&of_main]).status, 401);
     }
-    let page = get(ada, "/", &[]).body;
-    let mut choices = page.split("<form data-put>").skip(1);
-    let choice = choices.find(|choice| choice.contains("> from ada</span>")).unwrap();
-    let field = |name: &str| between(choice, &format!("name=\"{name}\" value=\""), "\"");
-    assert_eq!(field("value_hex"), "66726f6d20616461");
-    assert_eq!(field("store"), store);
-    let key = format!("/v1/stores/{store}/key?key_hex={}", field("key_hex"));
-    let seen = format!("If-Match: \"{}\"", field("tag"));
+    let key = format!("/v1/stores/{store}/key?key=motd");
+    let seen = format!("If-Match: {}", get(ada, &key, &[]).header("etag").unwrap());
     assert_eq!(request(&ada.http(), "PUT", &key, &[&seen], "from ada").status, 200);
     // A second submission from a stale page is rejected.
     assert_eq!(request(&ada.http(), "PUT", &key, &[&seen], "from ben").status, 412);
     assert!(get(ada, "/metrics", &[]).body.contains(&counted(0)));
-    assert!(get(ada, "/", &[]).body.contains("<section id=\"conflicts\"></section>"));
+    assert_eq!(conflicts("/console/status", &[]), json!({ "count": 0, "keys": [] }));
 }
 
 #[test]
@@ -180,7 +176,8 @@ async fn peer_traffic_is_reported_by_class_and_rate_limited() {
     assert!(
         metrics.contains("quorate_connection_bytes_total{class=\"bulk\",direction=\"out\"} 30")
     );
-    assert!(get(&ada, "/", &[]).body.contains(" bulk."));
+    let peers = &get(&ada, "/console/status", &[]).json()["peers"];
+    assert!(peers[0]["carried"]["bulk"]["bytes_out"].as_u64() > Some(0), "{peers}");
     assert!(
         ben.run(&["up", "--upload", "9kB"]).refused(2).contains("the minimum is 10 kB per second")
     );
@@ -212,12 +209,9 @@ fn the_flight_recorder_is_shown_everywhere() {
     let metrics = get(&node, "/metrics", &[]).body;
     assert!(metrics.contains("\nquorate_flight_recorder_limit_bytes 1000000\n"));
     assert!(metrics.contains("\nquorate_panic_capsule 1\n"));
-    let page = get(&node, "/", &[]).body;
-    let section = between(&page, "<section id=\"recorder\">", "</section>");
-    assert!(
-        section.contains("Recording up to 1") && section.contains("panic.capsule"),
-        "{section}"
-    );
+    let shown = get(&node, "/v1/stores/main/status", &[]).json();
+    assert_eq!(shown["flight_recorder_bytes"], 1_000_000);
+    assert!(shown["panic_capsule"].as_str().unwrap().ends_with("panic.capsule"), "{shown}");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn a_write_only_token_learns_no_value() {
     let counted = send("POST", "/v1/stores/main/counters/n", r#"{"add": 1}"#);
     assert_eq!((counted.status, &counted.body[..]), (204, ""));
     assert_eq!(send("PUT", &format!("{KEYS}/b"), "21").status, 200);
-    assert!(!send("GET", "/", "").body.contains("hush"));
+    assert_eq!(send("GET", "/console/status", "").status, 403);
     assert_eq!(node.run(&["get", "n"]).ok().trim(), "4712");
 }
 

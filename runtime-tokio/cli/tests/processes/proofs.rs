@@ -89,7 +89,7 @@ async fn http_needs_a_token_for_the_whole_store_and_shows_a_tree_only_once_it_ex
     let shown = || {
         let status = run(&ben, "status").ok().contains("\nproofs ");
         let metrics = get("/metrics", &[]).body.contains("quorate_proof_tree_keys");
-        [status, metrics, get("/", &[]).body.contains("Merkle root")]
+        [status, metrics, get("/v1/stores/main/status", &[]).body.contains("proof_tree")]
     };
     assert_eq!(shown(), [false; 3]);
     let root = get("/v1/stores/main/root", &[]).json();

@@ -162,7 +162,7 @@ async fn two_recoveries_are_reported_and_the_remedy_reunites_them() {
         assert!(doctor.code == 1 && doctor.out.contains("cluster dissolve"), "{doctor:?}");
         assert_eq!(get(node, "/readyz").status, 503);
         assert!(get(node, "/metrics").body.contains("quorate_check_failed{reason=\"split\"} 1"));
-        assert!(get(node, "/").body.contains("the cluster has split"));
+        assert!(get(node, "/console/status").body.contains("the cluster has split"));
     }
 
     let [kept, other] = &nodes[..] else { unreachable!("there are two") };

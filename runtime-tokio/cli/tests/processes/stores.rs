@@ -115,7 +115,8 @@ async fn a_removed_member_cannot_write_to_a_store_that_it_created() {
         other.run(&["--store", "plans", "put", "k", "after"]).ok();
     }
     // Both nodes may have recorded where Ben's chain ends, which is not shown as a conflict.
-    assert!(!request(&ada.http(), "GET", "/", &[], "").body.contains("conflicting values"));
+    let conflicts = &request(&ada.http(), "GET", "/console/status", &[], "").json()["conflicts"];
+    assert_eq!([&conflicts["main"]["count"], &conflicts["plans"]["count"]], [0, 0]);
     // The removed node refuses writes, because no member would accept them.
     until_done(&ben, &["--store", "plans", "put", "k", "mine alone"], |done| done.code == 4).await;
 }

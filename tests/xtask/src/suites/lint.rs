@@ -53,13 +53,6 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     cmd!(sh, "python3 tests/lint/doc_links.py").run()?;
 
     let tsc = tools::typescript(cx)?.join(".bin/tsc");
-    cmd!(
-        sh,
-        "{tsc} --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext
-              --lib es2022,dom,dom.iterable,dom.asynciterable --moduleDetection force
-              runtime-tokio/api/http/src/page/page.js"
-    )
-    .run()?;
     let console = "runtime-tokio/api/http/src/console/web";
     cmd!(sh, "{tsc} --project {console}").run()?;
     let biome = tools::npm(cx, "biome", "@biomejs/biome@2.6.12")?.join(".bin/biome");

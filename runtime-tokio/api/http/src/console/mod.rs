@@ -9,15 +9,17 @@
 //! | `lib/` | requests, polling, addresses and formatting, without markup |
 //! | `vendor/` | lit-html and smol-toml, unmodified |
 //!
-//! There is no build step. A new file needs a line in [`files`].
+//! There is no build step. A new file needs a line in [`files`]. [`status`] has the data of the status
+//! view that the API lacks.
 
 mod files;
+pub(super) mod status;
 
 use std::sync::LazyLock;
 
-use axum::Json;
-use axum::http::Uri;
-use axum::response::Response;
+use axum::http::{HeaderName, HeaderValue, Uri, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::{Extension, Json};
 use quorate_control::protocol::Failure;
 use quorate_core::hash::Hash;
 use schemars::JsonSchema;
@@ -26,12 +28,20 @@ use serde::Serialize;
 use super::Front;
 use super::access::Caller;
 use super::operation::Permission;
-use super::page::{CACHE_FOREVER, typed};
 use super::problem::Problem;
 use files::FILES;
 
 const SHELL: &str = include_str!("web/index.html");
+const ICON: &str = include_str!("web/icon.svg");
 const VERSION_CHARS: usize = 16;
+/// The Content Security Policy: no resources from other origins, and no embedding in frames.
+const POLICY: &str =
+    "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+const CACHE_FOREVER: &str = "max-age=31536000, immutable";
+const HTML: &str = "text/html; charset=utf-8";
+/// Replaces the heading of a status page that an earlier version has served, and that is still open.
+const RELOAD_NOTICE: &str = "<section id=\"well\" class=\"bad\" data-title=\"Outdated\">\
+    <h1>This page is no longer updating, because the node was upgraded: reload it.</h1></section>";
 
 /// The folder under which the files are served. It is named by their hash, so a browser may cache
 /// them for good, and never mixes two versions.
@@ -39,6 +49,17 @@ static FOLDER: LazyLock<String> = LazyLock::new(|| {
     let all: String = FILES.iter().flat_map(|(path, text)| [*path, *text]).collect();
     format!("/console/{}/", &Hash::of(all.as_bytes()).to_string()[..VERSION_CHARS])
 });
+
+/// The node's root, relative to the console of a secondary store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Root(&'static str);
+
+impl Root {
+    /// Returns the root for `/stores/NAME`, with or without a trailing slash.
+    pub(super) fn of(path: &str) -> Root {
+        Root(if path.ends_with('/') { "../.." } else { ".." })
+    }
+}
 
 /// Who the caller is, so that the console offers only the actions that would be permitted.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -55,10 +76,14 @@ pub(super) struct ConsoleSession {
 
 /// Responds with the empty page that loads the console. Its links are relative, so a proxy may
 /// serve the node under any path.
-pub(super) async fn shell(uri: Uri) -> Response {
-    let root = if uri.path().ends_with('/') { ".." } else { "." };
+pub(super) async fn shell(uri: Uri, of_store: Option<Extension<Root>>) -> Response {
+    let root = match of_store {
+        Some(Extension(Root(root))) => root,
+        None if uri.path() == "/console/" => "..",
+        None => ".",
+    };
     let page = SHELL.replace("FILES/", &format!("ROOT{}", *FOLDER)).replace("ROOT", root);
-    typed(page, "text/html; charset=utf-8", "no-store")
+    typed(page, HTML, "no-store")
 }
 
 pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
@@ -74,6 +99,19 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
     Ok(typed(*text, kind, CACHE_FOREVER))
 }
 
+pub(super) async fn icon() -> Response {
+    typed(ICON, "image/svg+xml", CACHE_FOREVER)
+}
+
+pub(super) async fn reload_notice() -> Response {
+    typed(RELOAD_NOTICE, HTML, "no-store")
+}
+
+/// Redirects from an address below `/page/` to the current version of a file.
+pub(super) fn redirect_to(file: &str) -> Redirect {
+    Redirect::temporary(&format!("..{}{file}", *FOLDER))
+}
+
 pub(super) async fn session(front: Front, caller: Caller) -> Json<ConsoleSession> {
     Json(ConsoleSession {
         owner: caller.is_owner(),
@@ -81,4 +119,13 @@ pub(super) async fn session(front: Front, caller: Caller) -> Json<ConsoleSession
         token: caller.token().map(|token| token.name.clone()),
         dev: caller.is_owner() && quorate_control::dev::directory_of(&front.hosted.data).is_some(),
     })
+}
+
+fn typed(body: impl IntoResponse, kind: &'static str, cached: &'static str) -> Response {
+    let headers: [(HeaderName, HeaderValue); 3] = [
+        (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
+        (header::CACHE_CONTROL, HeaderValue::from_static(cached)),
+        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+    ];
+    (headers, body).into_response()
 }

@@ -1,37 +1,40 @@
-//! The routes of the console, the status page, the metrics and the health probes.
+//! The routes of the console, the metrics and the health probes.
 
 use super::common::LIST_QUERY;
 use crate::operation::Permission::{Host, Nothing, ReadAll, Whoever};
 use crate::operation::{Operation, get};
 use crate::routing::erased;
 use crate::schemas::of;
-use crate::{console, health, metrics, page};
+use crate::{console, health, metrics};
 
 const PAGE_QUERY: &[(&str, &str)] = LIST_QUERY.split_at(4).0;
+const MOVED: (&str, &str) = ("307", "`Location` has the file's current address");
 const PROBE_FAILED: (&str, &str) = ("503", "The probe has failed");
 
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/", "page", Whoever)
-        .summary("Get the status page, or a sign-in form if the caller may not read the node")
-        .handler(|| erased(page::full_page))
+        .summary("Get the web console")
+        .handler(|| erased(console::shell))
         .query(PAGE_QUERY)
         .gives("text/html"),
     get("/page/now", "pageNow", ReadAll)
-        .summary("Get the status page's content only, for refreshing it")
-        .handler(|| erased(page::now))
+        .summary("Tell an open status page of an earlier version to reload")
+        .handler(|| erased(console::reload_notice))
         .query(PAGE_QUERY)
         .gives("text/html"),
     get("/page/style.css", "pageStyle", Nothing)
-        .summary("Get the status page's stylesheet")
-        .handler(|| erased(page::style))
-        .gives("text/css"),
+        .summary("Redirect to the console's stylesheet")
+        .handler(|| erased(async || console::redirect_to("console.css")))
+        .gives("text/css")
+        .statuses(&[MOVED]),
     get("/page/script.js", "pageScript", Nothing)
-        .summary("Get the script that keeps the status page up to date")
-        .handler(|| erased(page::script))
-        .gives("text/javascript"),
+        .summary("Redirect to the console's script")
+        .handler(|| erased(async || console::redirect_to("main.js")))
+        .gives("text/javascript")
+        .statuses(&[MOVED]),
     get("/page/icon.svg", "pageIcon", Nothing)
-        .summary("Get the status page's icon")
-        .handler(|| erased(page::icon))
+        .summary("Get the console's icon")
+        .handler(|| erased(console::icon))
         .gives("image/svg+xml"),
     get("/console", "console", Nothing)
         .summary("Get the web console")
@@ -45,6 +48,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Get the caller's name, and which of the console's actions it may take")
         .handler(|| erased(console::session))
         .returns(of::<console::ConsoleSession>),
+    get("/console/status", "consoleStatus", ReadAll)
+        .summary("Get the data of the console's status view, which needs no quorum")
+        .handler(|| erased(console::status::read))
+        .returns(of::<console::status::ConsoleStatus>),
     get("/console/{*file}", "consoleFile", Nothing)
         .summary("Get one of the console's files")
         .handler(|| erased(console::file))

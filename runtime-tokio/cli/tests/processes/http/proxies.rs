@@ -94,7 +94,7 @@ fn the_page_has_only_relative_links() {
     node.run(&["store", "create", "orders"]).ok();
     for (path, root) in [("/", "./"), ("/stores/orders", "../"), ("/stores/orders/", "../../")] {
         let page = request(&node.http(), "GET", path, &[], "").body;
-        assert!(page.contains(&format!("src=\"{root}page/script.js")), "{path}: {page}");
+        assert!(page.contains(&format!("src=\"{root}console/")), "{path}: {page}");
         for attribute in ["href", "src", "action"] {
             assert!(!page.contains(&format!("{attribute}=\"/")), "{path}: {page}");
         }

@@ -32,6 +32,84 @@ interface Status {
   slots: number;
   health: Health;
   backup?: BackupStatus | null;
+  store: string | null;
+  entries: number;
+  gaps: number;
+  orphans: { waiting: number };
+  sealing: { sealed: number } | null;
+  mounts?: string[];
+  proof_tree?: { root: string; keys: number; published: number; memory_bytes: number; current: boolean };
+  stores: { name: string; entries: number | null }[];
+  members: { node: string; entries: number }[];
+  key?: { key: string; rotations: number; protection: string | null };
+  scrub?: Scrub;
+  flight_recorder_bytes?: number;
+  panic_capsule?: string;
+}
+
+interface Scrub {
+  bytes_per_s: number | null;
+  last: { bytes: number; finished_ms: number | null } | null;
+  current: { bytes: number } | null;
+  repaired: number;
+  damage: Damage[];
+}
+
+interface Damage {
+  file: string;
+  problem: string;
+  state: string;
+  remedy: string;
+  changed_ms: number;
+}
+
+/** What the status view shows in addition to the `Status`. */
+interface StatusReport {
+  checks: Check[];
+  peers: Peer[];
+  is_current: boolean;
+  apps: ReportedApp[];
+  app_count: number;
+  moves: { app: string; event: Move }[];
+  locks: ReportedLock[] | null;
+  conflicts: Record<string, { count: number; keys: Bytes[] | null }>;
+}
+
+interface ReportedApp {
+  app: App;
+  needs_attention: boolean;
+  restarts: number;
+  in_sync: Record<string, number>;
+}
+
+interface ReportedLock {
+  name: Bytes;
+  holder: LockState['holder'];
+}
+
+interface Peer {
+  node: string;
+  state: string;
+  address: string | null;
+  clock_offset_ms: number | null;
+  relay: string | null;
+  error: string | null;
+  carried: Record<'control' | 'updates' | 'bulk', { bytes_in: number; bytes_out: number; dropped: number }> & {
+    streams: number;
+    reused: number;
+  };
+}
+
+interface Alias {
+  who: string;
+  name: string;
+}
+
+interface Secret {
+  name: string;
+  set_ms: number;
+  apps: string[];
+  nodes: string[];
 }
 
 interface Health {
@@ -129,6 +207,42 @@ interface Usage {
   commits: number | null;
   samples: { at_ms: number; millicores: number; memory_bytes: number }[];
   services?: Record<string, Usage['samples']>;
+  problem?: string | null;
+}
+
+interface Traffic {
+  interval_ms: number;
+  samples: {
+    at_ms: number;
+    requests: number;
+    client_errors: number;
+    server_errors: number;
+    p50_us: number | null;
+    p95_us: number | null;
+    p99_us: number | null;
+  }[];
+  problems?: string[];
+}
+
+interface Access {
+  node: string;
+  time_ms: number;
+  client: string;
+  method: string;
+  host: string;
+  path: string;
+  status: number;
+  bytes: number;
+  duration_us: number;
+  user_agent?: string;
+  grpc_status?: number;
+  error?: string;
+}
+
+/** Says that some of a node's entries are missing. */
+interface AccessGap {
+  node: string;
+  note: string;
 }
 
 interface Job {
@@ -161,6 +275,8 @@ interface Database {
   path: string;
   wanted: number;
   copies: Replica[];
+  files?: string[];
+  snapshot_ms?: number;
   volumes?: Record<string, string>;
   used_bytes?: number;
   limit_bytes?: number;
@@ -212,7 +328,9 @@ interface Cluster {
   bytes: number;
   leases: number;
   names: number;
-  usage?: { quota_bytes: number };
+  usage?: { quota_bytes: number; history_bytes: number };
+  external?: { url: string };
+  etcd?: { url: string; connections: number; watches: number; users?: number | null; problem?: string | null };
 }
 
 interface BackupStatus {
@@ -301,6 +419,8 @@ interface Zone {
   owner: string;
   epoch: number;
   on_partition: string;
+  services?: string[];
+  events?: string[];
   warning?: string;
   others: { zone: string; addresses: string[] }[];
   copies: { node: string; whole: boolean; current: boolean; lag_ms?: number; why?: string }[];
@@ -335,10 +455,26 @@ interface Mirror {
   audit: string | null;
   lost: string | null;
   refusal: string | null;
+  blobs?: MirroredStore['blobs'];
+  stores?: MirroredStore[];
+}
+
+interface MirroredStore {
+  name: string;
+  entries: number | null;
+  problem: string | null;
+  blobs?: { listed: number; stored: number; bytes: number; full: boolean } | null;
+}
+
+interface Bucket {
+  location: string;
+  behind: number;
+  damaged: number;
+  error: string | null;
 }
 
 interface MirrorHost {
-  mirror: { held_bytes: number; quota_bytes: number; owners: number };
+  mirror: { held_bytes: number; quota_bytes: number; owners: number; bucket?: Bucket };
   stores: { store: string; bytes: number; leases: { owner: string; left_ms: number }[] }[];
 }
 

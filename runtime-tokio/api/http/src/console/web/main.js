@@ -1,6 +1,6 @@
 // Draws the view that the address names, whenever the address or any live data changes.
 
-import { current } from './lib/address.js';
+import { current, resolveAliases } from './lib/address.js';
 import { capitalized } from './lib/format.js';
 import { drawWith, refresh } from './lib/live.js';
 import { watchStatus } from './lib/status.js';
@@ -25,7 +25,7 @@ function page() {
 /** @param {Session} session */
 function signedIn(session) {
   const { path, query } = current();
-  const [id = 'overview', ...rest] = path;
+  const [id = SECTIONS[0].id, ...rest] = path;
   const sections = SECTIONS.filter((it) => session.owner || !it.needsOwner);
   const section = sections.find((it) => it.id === id);
   const status = watchStatus();
@@ -44,7 +44,9 @@ function notFoundView() {
   return [heading({ title: 'Not found' }), empty('There is no such view, or you may not see it.')];
 }
 
+resolveAliases();
 addEventListener('hashchange', () => {
+  resolveAliases();
   setMenu(false);
   scrollTo(0, 0);
   focusView();

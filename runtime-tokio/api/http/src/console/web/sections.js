@@ -1,6 +1,6 @@
 // The console's sections, in the order of the navigation.
 
-import { get, hasStatus } from './lib/api.js';
+import { get, hasStatus, IS_SECONDARY, STORE } from './lib/api.js';
 import { poll } from './lib/live.js';
 import { appView } from './views/app/index.js';
 import { appsView } from './views/apps.js';
@@ -12,8 +12,10 @@ import { nodesView } from './views/nodes.js';
 import { overviewView } from './views/overview.js';
 import { registryView } from './views/registry.js';
 import { rolloutsView } from './views/rollouts.js';
+import { secretsView } from './views/secrets.js';
 import { serviceView } from './views/service.js';
 import { servicesView } from './views/services.js';
+import { statusView } from './views/status/index.js';
 import { storeView } from './views/store.js';
 import { storesView } from './views/stores.js';
 import { tokensView } from './views/tokens.js';
@@ -32,8 +34,9 @@ const FEATURE_POLL_MS = 60_000;
  */
 
 /** @type {Section[]} */
-export const SECTIONS = [
+const OF_NODE = [
   { id: 'overview', label: 'Overview', view: overviewView },
+  { id: 'status', label: 'Status', view: statusView },
   { id: 'apps', label: 'Applications', view: appsView, detail: appView, isUsed: hasCluster },
   { id: 'nodes', label: 'Nodes', view: nodesView, detail: nodeView },
   {
@@ -59,9 +62,21 @@ export const SECTIONS = [
     view: mirrorsView,
     isUsed: () => probe('/v1/mirrors')?.length || probe('/v1/mirror'),
   },
+  { id: 'secrets', label: 'Secrets', view: secretsView, isUsed: hasCluster },
   { id: 'tokens', label: 'Tokens', view: tokensView, needsOwner: true },
   { id: 'audit', label: 'Audit log', view: auditView },
 ];
+
+/** @type {Section['view']} */
+const keysView = (context) => storeView({ ...context, path: [STORE] });
+
+/** @type {Section[]} */
+const OF_SECONDARY_STORE = [
+  { id: 'status', label: 'Status', view: statusView },
+  { id: 'stores', label: 'Keys', view: keysView, detail: keysView },
+];
+
+export const SECTIONS = IS_SECONDARY ? OF_SECONDARY_STORE : OF_NODE;
 
 /**
  * Reads a feature's document, which the node refuses if the feature is off.

@@ -1,6 +1,27 @@
 // Every view has an address, `#/SECTION/...?QUERY`, which includes its filter and page.
 
+import { STORE } from './api.js';
+import { toHex } from './bytes.js';
 import { redraw } from './live.js';
+
+/** The parts of the status view that have an address of their own, such as `/#conflicts`. */
+const STATUS_ANCHORS = ['well', 'checks', 'moves', 'conflicts', 'names', 'scrub', 'node-key', 'recorder'];
+
+/** Replaces an anchor, or a listing of keys such as `/?prefix=a/`, with the address of its view. */
+export function resolveAliases() {
+  const anchor = location.hash.slice(1);
+  const {
+    prefix = '',
+    prefix_hex = '',
+    after = '',
+    after_hex,
+  } = Object.fromEntries(new URLSearchParams(location.search));
+  const listing = { prefix, prefix_hex, after: after_hex ?? toHex(after) };
+  const lists = ['keys', 'put'].includes(anchor) || (!anchor.startsWith('/') && Object.values(listing).some(Boolean));
+  const go = (/** @type {string} */ view) => history.replaceState(null, '', location.pathname + view);
+  if (lists) go(href(['stores', STORE], { ...listing, flat: 'yes' }));
+  else if (STATUS_ANCHORS.includes(anchor)) go(href(['status']));
+}
 
 export function current() {
   const [path, ...query] = location.hash.replace(/^#\/?/, '').split('?');

@@ -1,9 +1,14 @@
 // Requests to the node's public HTTP API.
 
-/** The path under which the node is served: empty unless a proxy adds one. */
-export const ROOT = location.pathname.replace(/\/console\/?$/, '');
-/** Shared with the status page. It includes the root, because one proxy may serve several nodes. */
-const TOKEN_KEY = `quorate-token${ROOT}`;
+/** The path under which the node is served: empty unless a proxy adds one. This file is in `/console/VERSION/lib/`. */
+export const ROOT = new URL('../../..', import.meta.url).pathname.replace(/\/$/, '');
+/** The console at `/stores/NAME` shows only that store, and takes its tokens. Store names need no encoding. */
+export const STORE = /^\/stores\/([^/]+)/.exec(location.pathname.slice(ROOT.length))?.[1] ?? 'main';
+export const IS_SECONDARY = STORE !== 'main';
+/** The console's own routes, which each store has. */
+export const CONSOLE = IS_SECONDARY ? `/stores/${STORE}/console` : '/console';
+/** It includes the root, because one proxy may serve several nodes. */
+const TOKEN_KEY = `quorate-token${ROOT}${IS_SECONDARY ? `/stores/${STORE}` : ''}`;
 /** Longer than the node waits for a leader, so that its explanation arrives. */
 const READ_TIMEOUT_MS = 15_000;
 /** The `Date` header has whole seconds, and arrives late. */

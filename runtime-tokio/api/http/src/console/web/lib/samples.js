@@ -1,6 +1,6 @@
 // The data of graphs. The node keeps no history of its metrics, so the console records what it reads while a graph is shown.
 
-import { read } from './api.js';
+import { now, read } from './api.js';
 import { poll } from './live.js';
 
 const SAMPLE_MS = 5000;
@@ -23,12 +23,16 @@ const series = new Map();
 export function record(name, value) {
   if (value === undefined) return;
   const atMs = Date.now();
-  series.set(name, [...samples(name).filter((it) => atMs - it.atMs < MAX_AGE_MS), { atMs, value }]);
+  series.set(name, [...(series.get(name) ?? []).filter((it) => atMs - it.atMs < MAX_AGE_MS), { atMs, value }]);
 }
 
-/** @param {string} name */
+/**
+ * Returns a series with its times on the node's clock, like those that the node has sampled.
+ * @param {string} name
+ */
 export function samples(name) {
-  return series.get(name) ?? [];
+  const offsetMs = now() - Date.now();
+  return (series.get(name) ?? []).map((it) => ({ ...it, atMs: it.atMs + offsetMs }));
 }
 
 /**
@@ -53,23 +57,21 @@ const METRICS = [
   'records_total',
   'cluster_revision',
   'sent_bytes_total',
-  'ingress_responses_total',
   'http_request_duration_seconds_count',
 ];
-const METRIC_LINE = new RegExp(`^quorate_(${METRICS.join('|')})(?:\\{(?:app="([^"]*)")?.*\\})? (\\S+)$`, 'gm');
+const METRIC_LINE = new RegExp(`^quorate_(${METRICS.join('|')})(?:\\{.*\\})? (\\S+)$`, 'gm');
 
 /** @type {{ sums: Map<string, number>, dueMs: number } | undefined} */
 let latest;
 
-/** Records each of `METRICS` under its name and any `app`, summed over its other labels, and returns the latest values. */
+/** Records each of `METRICS` summed over its labels, and returns the latest values. */
 export function watchMetrics() {
   const load = async (/** @type {AbortSignal} */ signal) => {
     if (latest && performance.now() < latest.dueMs) return latest.sums;
     const text = await (await read('/metrics', signal)).text();
     /** @type {Map<string, number>} */
     const sums = new Map();
-    for (const [, metric, app, value] of text.matchAll(METRIC_LINE)) {
-      const name = app ? `${metric} ${app}` : metric;
+    for (const [, name, value] of text.matchAll(METRIC_LINE)) {
       sums.set(name, (sums.get(name) ?? 0) + Number(value));
     }
     for (const [name, sum] of sums) record(name, sum);

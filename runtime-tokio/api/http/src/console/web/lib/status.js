@@ -1,6 +1,6 @@
 // The node's status with its verdict, which all views share.
 
-import { get, hasStatus, request } from './api.js';
+import { get, hasStatus, IS_SECONDARY, request, STORE } from './api.js';
 import { short } from './format.js';
 import { POLL_MS, poll } from './live.js';
 
@@ -33,6 +33,8 @@ export function watchStatus() {
 async function loadStatus(signal, isForced) {
   if (latest && !isForced && performance.now() < latest.dueMs) {
     const { status } = latest;
+    // Only the main store has a route for its checks.
+    if (IS_SECONDARY) return status;
     /** @type {Check[]} */
     const checks = await get('/v1/doctor', signal);
     const problems = [...checks.filter((it) => !it.ok), ...checks.filter((it) => it.ok && it.warning)];
@@ -41,7 +43,7 @@ async function loadStatus(signal, isForced) {
     }
   }
   /** @type {Status} */
-  const status = await get('/v1/stores/main/status', signal);
+  const status = await get(`/v1/stores/${STORE}/status`, signal);
   const ageMs = Math.min((status.slots / KEYS_PER_POLL) * POLL_MS, MAX_STATUS_AGE_MS);
   const names = new Map(status.health.nodes.map((it) => [it.node, it.name]));
   latest = { status, dueMs: performance.now() + ageMs, names };

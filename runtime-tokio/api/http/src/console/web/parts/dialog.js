@@ -19,6 +19,7 @@ const DRAFT_WARNING = 'Your changes are not saved. Press Escape again to discard
  * @property {string} [hint]
  * @property {boolean} [isOptional]
  * @property {number} [rows] Makes it a text area.
+ * @property {boolean} [isSecret] Hides what is typed into a text area. A password field would drop line breaks.
  * @property {[string, string][]} [options] Makes it a choice among these values, each with its label.
  */
 
@@ -128,12 +129,12 @@ export function suspendDialogs(isSuspended) {
 }
 
 /** @param {Field} field */
-function field({ name, label, value = '', hint, isOptional, rows, options }) {
+function field({ name, label, value = '', hint, isOptional, isSecret, rows, options }) {
   let control = html`<input name=${name} .value=${value} ?required=${!isOptional} autocomplete="off"
     autocapitalize="off" spellcheck="false">`;
   if (rows) {
-    control = html`<textarea name=${name} .value=${value} ?required=${!isOptional} rows=${rows} autocapitalize="off"
-      spellcheck="false"></textarea>`;
+    control = html`<textarea name=${name} .value=${value} ?required=${!isOptional} rows=${rows} autocomplete="off"
+      autocapitalize="off" spellcheck="false" class=${isSecret ? 'secret' : nothing}></textarea>`;
   } else if (options) {
     const choices = options.map(([id, text]) => html`<option value=${id} ?selected=${id === value}>${text}</option>`);
     control = html`<select name=${name} required>${choices}</select>`;

@@ -1,7 +1,7 @@
 // What surrounds every view: the navigation, the verdict, and who is signed in.
 
 import { href } from '../lib/address.js';
-import { ROOT, saveToken } from '../lib/api.js';
+import { IS_SECONDARY, ROOT, STORE, saveToken } from '../lib/api.js';
 import { redraw } from '../lib/live.js';
 import { nodeName } from '../lib/status.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
@@ -67,8 +67,10 @@ function identity(session, status) {
   const rights = session.owner ? 'admin' : session.writes ? 'may change keys' : 'read-only';
   return html`<div class="identity">
     ${status ? html`<p>Served by <b>${nodeName(status.node)}</b>, version ${status.version}</p>` : nothing}
+    ${IS_SECONDARY ? html`<p>The store <b>${STORE}</b> of <a href="${ROOT}/console/">this node</a></p>` : nothing}
     <p>${session.token ? html`Signed in as <b>${session.token}</b>, ${rights}` : "You are the node's owner"}</p>
-    <p><a href="${ROOT}/#status">Status page</a> · <a href="${ROOT}/v1/openapi.json">API</a></p>
+    <p><a href="${ROOT}/v1/openapi.json">API</a> · <a href="${ROOT}/metrics">Metrics</a> ·
+      <a href="${ROOT}/readyz?verbose">Readiness</a></p>
     ${session.token ? button('Sign out', signOut) : nothing}
   </div>`;
 }

@@ -4,6 +4,7 @@ import { html } from '../vendor/lit-html/lit-html.js';
 
 const PATHS = {
   overview: 'M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z',
+  status: 'M3 12h4l3-7 4 14 3-7h4',
   apps: 'M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9',
   nodes: 'M4 4h16v6H4zM4 14h16v6H4zM8 7h.01M8 17h.01',
   services: 'M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4',
@@ -13,6 +14,7 @@ const PATHS = {
   zones: 'M12 3a9 9 0 100 18 9 9 0 000-18zM3 12h18M12 3c-5 5-5 13 0 18 5-5 5-13 0-18',
   rollouts: 'M12 16V4M7 9l5-5 5 5M4 16v4h16v-4',
   mirrors: 'M9 9h11v11H9zM15 5V4H4v11h1',
+  secrets: 'M5 11h14v9H5zM8 11V8a4 4 0 018 0v3M12 15v1',
   tokens: 'M8 11a4.5 4.5 0 100 9 4.5 4.5 0 000-9zM11.5 12.5L20 4M16 8l3 3',
   audit: 'M6 3h9l4 4v14H6zM10 12h5M10 16h5',
   folder: 'M3 6h7l2 2h9v11H3z',

@@ -6,6 +6,7 @@ import { html, nothing } from '../vendor/lit-html/lit-html.js';
 import { empty } from './layout.js';
 
 const PAGE_ROWS = 25;
+const EXCERPT_ROWS = 20;
 
 /**
  * A column's heading and cell. The first column names the row, and one named `Actions` has no visible heading.
@@ -70,14 +71,24 @@ export function pager(position, links) {
 }
 
 /**
- * A table that shows one page of the rows whose `text` contains every word of the filter.
+ * Returns the rows whose `text` contains every word of the filter.
+ * @template T
+ * @param {T[]} rows
+ * @param {(row: T) => string} text
+ */
+function matching(rows, text) {
+  const wanted = words((current().query.get('q') ?? '').toLowerCase());
+  return rows.filter((row) => wanted.every((word) => text(row).toLowerCase().includes(word)));
+}
+
+/**
+ * A table that shows one page of the rows that match the filter.
  * @template T
  * @param {{ label: string, rows: T[], text: (row: T) => string, columns: (Column<T> | false)[] }} list
  */
 export function pagedTable({ label, rows, text, columns }) {
   const { query } = current();
-  const wanted = words((query.get('q') ?? '').toLowerCase());
-  const matches = rows.filter((row) => wanted.every((word) => text(row).toLowerCase().includes(word)));
+  const matches = matching(rows, text);
   const pages = Math.ceil(matches.length / PAGE_ROWS);
   const page = Math.max(1, Math.min(Number.parseInt(query.get('page') ?? '', 10) || 1, pages));
   const first = (page - 1) * PAGE_ROWS;
@@ -90,4 +101,24 @@ export function pagedTable({ label, rows, text, columns }) {
       ['Next', page < pages && changed({ page: String(page + 1) })],
     ])}
   </div>`;
+}
+
+/**
+ * The first rows that match the filter, for a view whose tables share one.
+ * @template T
+ * @param {{ rows: T[], text: (row: T) => string, columns: (Column<T> | false)[] }} list
+ */
+export function excerpt({ rows, text, columns }) {
+  const matches = matching(rows, text);
+  if (matches.length === 0) return empty('Nothing matches the filter.');
+  const more = matches.length - EXCERPT_ROWS;
+  return [
+    table(matches.slice(0, EXCERPT_ROWS), columns),
+    more > 0 ? footnote(`${number(more)} more: use the filter.`) : nothing,
+  ];
+}
+
+/** @param {unknown} text */
+export function footnote(text) {
+  return html`<p class="footnote">${text}</p>`;
 }

@@ -1,6 +1,7 @@
 // Small inline elements. Templates bind their values as text, so nothing that users write becomes markup.
 
 import { href } from '../lib/address.js';
+import { IS_SECONDARY } from '../lib/api.js';
 import { blobSize, display } from '../lib/bytes.js';
 import { clipped, relative, size, utc } from '../lib/format.js';
 import { nodeName } from '../lib/status.js';
@@ -9,7 +10,7 @@ import { html } from '../vendor/lit-html/lit-html.js';
 /** @type {[Tone, string[]][]} */
 const TONES = [
   ['good', ['healthy', 'up', 'ready', 'passing', 'writes', 'in_sync', 'succeeded', 'connected', 'owns', 'follows']],
-  ['good', ['success', 'completed']],
+  ['good', ['success', 'completed', 'repaired']],
   ['warn', ['degraded', 'partly', 'starting', 'waiting', 'stopping', 'pausing', 'behind', 'warning', 'disconnected']],
   ['warn', ['cordoned', 'draining', 'drained', 'gives', 'wants', 'elected', 'conflict', 'paused', 'trial']],
   ['warn', ['interrupted', 'partitioned', 'restarting', 'unhealthy']],
@@ -66,6 +67,7 @@ export function time(atMs) {
 
 /** @param {string} id */
 export function nodeLink(id) {
+  if (IS_SECONDARY) return nodeName(id);
   return html`<a href=${href(['nodes', id])}>${nodeName(id)}</a>`;
 }
 

@@ -1,11 +1,11 @@
 // The mirrors that keep this node's store, and the stores that it keeps for others.
 
 import { send } from '../lib/api.js';
-import { duration, number, quorate, short, size } from '../lib/format.js';
+import { counted, duration, number, quorate, short, size } from '../lib/format.js';
 import { SLOW_POLL_MS, watch } from '../lib/live.js';
 import { nodeName } from '../lib/status.js';
 import { ask } from '../parts/dialog.js';
-import { button, empty, heading, loaded, panel } from '../parts/layout.js';
+import { button, empty, heading, loaded, notice, panel } from '../parts/layout.js';
 import { pagedTable, table } from '../parts/table.js';
 import { badge, joined, NONE, sentence, time } from '../parts/text.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
@@ -38,12 +38,41 @@ function mirrors(all) {
     ['Size', (it) => (it.bytes === null ? NONE : size(it.bytes))],
     ['Lease expires', (it) => (it.said_ms && it.lease_ms ? time(it.said_ms + it.lease_ms) : NONE)],
     ['Last audit', (it) => it.audit ?? NONE],
+    all.some((it) => it.stores || it.blobs?.listed) && ['Stores', mirroredStores],
   ]);
+}
+
+/** @param {Mirror} mirror */
+function mirroredStores({ blobs, stores = [] }) {
+  const line = (/** @type {MirroredStore} */ { name, entries, problem, blobs: its }) => {
+    const parts = [
+      entries !== null && `entries: ${number(entries)}`,
+      its?.listed && `${number(its.stored)} of ${counted(its.listed, 'blob')}, ${size(its.bytes)}`,
+      its?.full && 'the quota is too small for the other blobs',
+      problem,
+    ];
+    return html`<p>${name} <small>${sentence(parts.filter(Boolean).join('; '))}</small></p>`;
+  };
+  const main = blobs?.listed ? [{ name: 'main', entries: null, problem: null, blobs }] : [];
+  return [...main, ...stores].map(line);
+}
+
+/** @param {Bucket} bucket */
+function bucketState({ location, error, behind, damaged }) {
+  const pending = behind > 0 ? `${counted(behind, 'upload')} pending` : 'up to date';
+  const state = error ? `failing, so new data is only on this disk: ${error}` : pending;
+  const remedy = 'have each owner connect and run `quorate mirror audit`, and then restart this mirror';
+  const damage = damaged > 0 ? `; ${counted(damaged, 'damaged object')} found since the start: ${remedy}` : '';
+  return notice(
+    error || damaged > 0 ? 'bad' : 'idle',
+    html`Bucket <code>${location}</code>: ${sentence(state + damage)}`,
+  );
 }
 
 /** @param {MirrorHost} host */
 function hosted({ mirror, stores }) {
-  return html`<h2>Kept for others: ${size(mirror.held_bytes)} of ${size(mirror.quota_bytes)}</h2>
+  return html`<h2>Kept for others: ${size(mirror.held_bytes)} of ${size(mirror.quota_bytes)}, for ${counted(mirror.owners, 'owner')}</h2>
+    ${mirror.bucket ? bucketState(mirror.bucket) : nothing}
     ${pagedTable({
       label: 'Filter by store or owner',
       rows: stores,

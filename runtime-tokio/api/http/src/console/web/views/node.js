@@ -2,8 +2,9 @@
 
 import * as act from '../actions/nodes.js';
 import { href } from '../lib/address.js';
-import { duration, number, size } from '../lib/format.js';
+import { duration, size } from '../lib/format.js';
 import { rates, samples, watchMetrics } from '../lib/samples.js';
+import { BYTES, BYTES_PER_SECOND, COUNT, PER_SECOND } from '../lib/scales.js';
 import { nodeName } from '../lib/status.js';
 import { graph } from '../parts/graph.js';
 import { button, empty, facts, heading, loaded, needsLeader, notice, panel } from '../parts/layout.js';
@@ -80,16 +81,15 @@ function reported({ resources: it }) {
 }
 
 function resources() {
-  const perSecond = (/** @type {number} */ it) => `${number(it)}/s`;
   return loaded(
     watchMetrics(),
     () => html`<div class="graphs three">
-      ${graph('Memory', samples('memory_bytes'), size)}
-      ${graph('Free disk space', samples('disk_free_bytes'), size)}
-      ${graph('Open files', samples('open_files'), number)}
-      ${graph('HTTP requests', rates('http_request_duration_seconds_count'), perSecond)}
-      ${graph('Store records', rates('records_total'), perSecond)}
-      ${graph('Traffic to peers', rates('sent_bytes_total'), (it) => `${size(it)}/s`)}
+      ${graph('Memory', samples('memory_bytes'), BYTES)}
+      ${graph('Free disk space', samples('disk_free_bytes'), BYTES)}
+      ${graph('Open files', samples('open_files'), COUNT)}
+      ${graph('HTTP requests', rates('http_request_duration_seconds_count'), PER_SECOND)}
+      ${graph('Store records', rates('records_total'), PER_SECOND)}
+      ${graph('Traffic to peers', rates('sent_bytes_total'), BYTES_PER_SECOND)}
     </div>`,
   );
 }

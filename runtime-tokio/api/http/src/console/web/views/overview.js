@@ -1,29 +1,29 @@
 // The verdict with its causes, and a map of the nodes with what runs on them.
 
 import { href } from '../lib/address.js';
-import { ROOT } from '../lib/api.js';
-import { capitalized, counted, duration, number, size } from '../lib/format.js';
+import { capitalized, counted, duration, number } from '../lib/format.js';
 import { SLOW_POLL_MS, watch } from '../lib/live.js';
 import { rates, samples, watchMetrics } from '../lib/samples.js';
+import { BYTES, BYTES_PER_SECOND, PER_SECOND } from '../lib/scales.js';
 import { nodeName } from '../lib/status.js';
 import { graph } from '../parts/graph.js';
 import { icon } from '../parts/icons.js';
 import { empty, loaded, notice, panel, tiles } from '../parts/layout.js';
-import { appLink, badge, joined, nodeLink, sentence, time, toneOf } from '../parts/text.js';
+import { badge, nodeLink, time, toneOf } from '../parts/text.js';
+import { verdict } from '../parts/verdict.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
 import { auditSubject } from './audit.js';
 import { faults } from './faults.js';
 
 const MAX_NODES = 12;
 const MAX_APPS_PER_NODE = 8;
-const MAX_NAMED_APPS = 5;
 const RECENT_RECORDS = 5;
 
 /** @param {Context} context */
 export function overviewView({ session, status, query }) {
   const conflicts = watchMetrics().data?.get('conflicts');
-  const listed = html`<a href="${ROOT}/#conflicts">The status page lists them</a>`;
-  return html`${verdict(status.health, query.has('checks'))}
+  const listed = html`<a href=${href(['status'])}>The status view lists them</a>`;
+  return html`${verdict(status.health, query.has('checks') ? watch('/v1/doctor') : undefined)}
     ${conflicts ? notice('idle', html`Keys with conflicting values: ${number(conflicts)}. ${listed}.`) : nothing}
     ${summary(status)} ${map(status)} ${session.dev ? faults(status) : nothing}
     <div class="columns">
@@ -35,40 +35,6 @@ export function overviewView({ session, status, query }) {
 /** @param {Status} status */
 function nodeDetails({ node }) {
   return html`<a href=${href(['nodes', node])}>Details</a>`;
-}
-
-/**
- * @param {Health} health
- * @param {boolean} showsAll
- */
-function verdict({ verdict, problems, apps }, showsAll) {
-  const failed = problems.filter((it) => !it.ok).length;
-  const counts = [
-    failed > 0 && counted(failed, 'failed check'),
-    problems.length > failed && counted(problems.length - failed, 'warning'),
-  ];
-  const otherwise = verdict === 'unknown' ? 'This is the last state that the node reported' : 'All checks pass';
-  const broken = apps.filter((it) => toneOf(it.state) === 'bad').map((it) => it.name);
-  return html`<section class="hero ${toneOf(verdict)}">
-    <header>
-      ${icon(toneOf(verdict))}
-      <div aria-live="polite">
-        <h1>${capitalized(verdict)}</h1><p>${counts.filter(Boolean).join(', ') || otherwise}</p>
-      </div>
-      <a href=${href(['overview'], { checks: showsAll ? '' : 'all' })}>${showsAll ? 'Only problems' : 'All checks'}</a>
-    </header>
-    ${showsAll ? loaded(watch('/v1/doctor'), checks) : checks(problems)}
-    ${broken.length > 0 ? html`<p class="next">Open ${joined(broken, appLink, MAX_NAMED_APPS)}</p>` : nothing}
-  </section>`;
-}
-
-/** @param {Check[]} all */
-function checks(all) {
-  const tone = (/** @type {Check} */ it) => (it.ok ? (it.warning ? 'warn' : 'good') : 'bad');
-  if (all.length === 0) return nothing;
-  return html`<ul class="checks">${all.map(
-    (it) => html`<li><b class=${tone(it)}>${icon(tone(it))}${it.check}</b><span>${sentence(it.finding)}</span></li>`,
-  )}</ul>`;
 }
 
 /** @param {Status} status */
@@ -158,12 +124,11 @@ function map({ node: here, health }) {
 
 /** @param {Status} status */
 function load({ health }) {
-  const perSecond = (/** @type {number} */ it) => `${number(it)}/s`;
   return html`<div class="graphs">
-    ${graph('Memory', samples('memory_bytes'), size)}
-    ${graph('Traffic to peers', rates('sent_bytes_total'), (it) => `${size(it)}/s`)}
-    ${graph('Store records', rates('records_total'), perSecond)}
-    ${health.quorum ? graph('Registry revisions', rates('cluster_revision'), perSecond) : nothing}
+    ${graph('Memory', samples('memory_bytes'), BYTES)}
+    ${graph('Traffic to peers', rates('sent_bytes_total'), BYTES_PER_SECOND)}
+    ${graph('Store records', rates('records_total'), PER_SECOND)}
+    ${health.quorum ? graph('Registry revisions', rates('cluster_revision'), PER_SECOND) : nothing}
   </div>`;
 }
 

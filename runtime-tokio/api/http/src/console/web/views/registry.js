@@ -2,10 +2,10 @@
 
 import { createCluster } from '../actions/nodes.js';
 import { href } from '../lib/address.js';
-import { number, operands, option, quorate, size } from '../lib/format.js';
+import { counted, number, operands, option, quorate, size } from '../lib/format.js';
 import { watch } from '../lib/live.js';
-import { button, empty, heading, loaded, needsLeader, tabs, tiles } from '../parts/layout.js';
-import { NONE } from '../parts/text.js';
+import { button, empty, heading, loaded, needsLeader, notice, tabs, tiles } from '../parts/layout.js';
+import { NONE, sentence } from '../parts/text.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
 import { hexParameter, keyBrowser } from './keys/browser.js';
 import { lockLookup } from './keys/lock.js';
@@ -57,17 +57,35 @@ function contents(cluster, context) {
     ? nothing
     : needsLeader("This is the node's own replica, which may be outdated and cannot be changed.");
   if (key) return [warning, registryKey(REGISTRY, key, mayWrite, cluster.feature_level)];
+  const { usage } = cluster;
   const showsLocks = query.has('locks');
   return html`${warning}
     ${tiles([
       { label: 'Keys', value: number(cluster.keys), note: "With Quorate's own" },
-      { label: 'Size', value: size(cluster.bytes), note: cluster.usage && `of ${size(cluster.usage.quota_bytes)}` },
+      {
+        label: 'Size',
+        value: size(cluster.bytes),
+        note: usage && `of ${size(usage.quota_bytes)}, and ${size(usage.history_bytes)} of history`,
+      },
       { label: 'Revision', value: number(cluster.revision), note: `History from ${number(cluster.oldest_revision)}` },
       { label: 'Leases', value: number(cluster.leases), note: `Locks and elections: ${number(cluster.names)}` },
     ])}
+    ${etcd(cluster)}
     ${tabs('Registry', [
       { label: 'Keys', link: href(['registry']), isCurrent: !showsLocks },
       { label: 'Locks', link: href(['registry'], { locks: 'yes' }), isCurrent: showsLocks },
     ])}
     ${showsLocks ? lockLookup(context) : keyBrowser(REGISTRY, { query, mayWrite, options: 'read=local&keys_only=true&' }, COLUMNS)}`;
+}
+
+/** @param {Cluster} cluster */
+function etcd({ external, etcd: it }) {
+  const users = typeof it?.users === 'number' ? `, ${counted(it.users, 'user')}` : '';
+  return [
+    external ? html`<p>The registry is in etcd, at <code>${external.url}</code>.</p>` : nothing,
+    it
+      ? html`<p>etcd clients connect to <code>${it.url}</code>: ${counted(it.connections, 'connection')}${users}, watches: ${number(it.watches)}.</p>`
+      : nothing,
+    it?.problem ? notice('warn', sentence(it.problem)) : nothing,
+  ];
 }

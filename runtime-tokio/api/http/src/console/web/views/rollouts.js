@@ -2,7 +2,7 @@
 
 import { hasStatus, send } from '../lib/api.js';
 import { quorate, short } from '../lib/format.js';
-import { watch } from '../lib/live.js';
+import { SLOW_POLL_MS, watch } from '../lib/live.js';
 import { ask } from '../parts/dialog.js';
 import { button, empty, heading, loaded, panel, tiles } from '../parts/layout.js';
 import { table } from '../parts/table.js';
@@ -28,9 +28,15 @@ export function rolloutsView({ session }) {
  * @param {boolean} mayAct
  */
 function details({ network, installed, quorum, held, maintainers, proposals }, mayAct) {
+  /** @type {Alias[]} */
+  const aliases = watch('/v1/aliases', SLOW_POLL_MS).data ?? [];
+  const signer = (/** @type {string} */ id) => aliases.find((it) => it.who === id)?.name ?? short(id);
   const releases = table(proposals.toReversed(), [
     ['Release', (it) => `${it.action} ${it.version}`],
-    ['Votes', (it) => `${it.signed_by.length} of ${quorum} required`],
+    [
+      'Votes',
+      (it) => html`${it.signed_by.length} of ${quorum} required <small>${it.signed_by.map(signer).join(', ')}</small>`,
+    ],
     [
       'On this node',
       (it) =>

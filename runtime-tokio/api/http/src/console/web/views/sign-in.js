@@ -1,6 +1,6 @@
 // Who is signed in, and the sign-in form.
 
-import { get, hasStatus, savedToken, saveToken } from '../lib/api.js';
+import { CONSOLE, get, hasStatus, IS_SECONDARY, STORE, savedToken, saveToken } from '../lib/api.js';
 import { capitalized } from '../lib/format.js';
 import { poll, refresh, SLOW_POLL_MS } from '../lib/live.js';
 import { LOGO } from '../parts/icons.js';
@@ -23,7 +23,7 @@ export function needsSignIn(error) {
 export function watchSession() {
   const load = (/** @type {AbortSignal} */ signal) => {
     const token = savedToken();
-    return get('/console/session', signal).catch((error) => {
+    return get(`${CONSOLE}/session`, signal).catch((error) => {
       // A refused token is forgotten, because the node counts and logs every attempt with it.
       if (token && token === savedToken() && needsSignIn(error)) {
         saveToken(null);
@@ -44,16 +44,18 @@ function submit(event) {
 }
 
 export function signInView() {
+  const create = `quorate ${IS_SECONDARY ? `--store ${STORE} ` : ''}token create NAME`;
   // The pattern admits only what a header can carry.
   return html`<main class="alone"><form class="panel" @submit=${submit}>
     <p class="brand">${LOGO}Quorate</p>
-    <h1>Sign in</h1>
+    <h1>Sign in${IS_SECONDARY ? ` to ${STORE}` : ''}</h1>
     <label class="field"><span>Access token</span>
       <input name="token" type="password" required pattern="[ -~]+" autocomplete="off">
     </label>
     <div role="alert">${refusal ? notice('bad', sentence(refusal)) : nothing}</div>
     <button class="primary">Sign in</button>
-    <p class="quiet">The node's owner needs no token in a browser on the node's machine, and can create one for you:</p>
-    ${command('quorate token create NAME --read-only')} ${command('quorate token create NAME --admin')}
+    <p class="quiet">The node's owner needs no token in a browser on the node's machine, without a proxy or an SSH
+      tunnel, and can create one for you:</p>
+    ${command(`${create} --read-only`)} ${command(IS_SECONDARY ? create : `${create} --admin`)}
   </form></main>`;
 }

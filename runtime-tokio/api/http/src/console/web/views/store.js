@@ -1,7 +1,7 @@
 // The keys of one store.
 
 import { href } from '../lib/address.js';
-import { url } from '../lib/api.js';
+import { IS_SECONDARY, url } from '../lib/api.js';
 import { operands, quorate } from '../lib/format.js';
 import { heading } from '../parts/layout.js';
 import { badge, valueText } from '../parts/text.js';
@@ -32,6 +32,6 @@ export function storeView({ session, path, query }) {
   };
   const key = hexParameter(query, 'key');
   const mayWrite = session.writes;
-  return html`${heading({ title: name, parent: ['Stores', href(['stores'])] })}
+  return html`${heading({ title: name, parent: IS_SECONDARY ? undefined : ['Stores', href(['stores'])] })}
     ${key ? storeKey(space, key, mayWrite) : keyBrowser(space, { query, mayWrite }, COLUMNS)}`;
 }

@@ -31,7 +31,10 @@ export function zonesView({ session, status, hasLeader }) {
  * @param {Zone} zone
  * @param {boolean} mayAct
  */
-function zone({ name, state, owner, epoch, on_partition, warning, others, copies }, mayAct) {
+function zone(
+  { name, state, owner, epoch, on_partition, warning, others, copies, services = [], events = [] },
+  mayAct,
+) {
   const replicas = table(copies, [
     ['Replica', (it) => nodeLink(it.node)],
     [
@@ -47,6 +50,7 @@ function zone({ name, state, owner, epoch, on_partition, warning, others, copies
       ['This zone', badge(state)],
       ['Primary zone', html`<code>${short(owner)}</code>, epoch ${epoch}`],
       ['Partition policy', on_partition],
+      ['Shared', [...services, ...events].join(', ') || undefined],
       ['Other zones', joined(others, (it) => html`<code>${short(it.zone)}</code>`)],
     ]),
     copies.length > 0 ? replicas : nothing,

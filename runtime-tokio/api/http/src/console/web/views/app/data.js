@@ -5,7 +5,6 @@ import { replaceQuery } from '../../lib/address.js';
 import { hasStatus, now, url } from '../../lib/api.js';
 import { capitalized, clock, number, relative, size, utc } from '../../lib/format.js';
 import { redraw, watch } from '../../lib/live.js';
-import { nodeName } from '../../lib/status.js';
 import { button, empty, loaded, notice, panel } from '../../parts/layout.js';
 import { table } from '../../parts/table.js';
 import { NONE, sentence } from '../../parts/text.js';
@@ -63,11 +62,10 @@ function parseTime(text) {
  * @param {string[]} parts What can be restored.
  * @param {Context} context
  */
-function restoreForm({ name, databases = [], moves = [] }, parts, { status, query }) {
+function restoreForm({ name, moves = [] }, parts, { query }) {
   const atMs = parseTime(query.get('at')) || now() - DEFAULT_AGE_MS;
   if (!query.has('at')) choose(atMs);
   const part = parts.find((it) => it === query.get('database')) ?? parts[0];
-  const primary = databases[0]?.copies.find((it) => it.state === 'writes')?.node;
   const submit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     const address = location.hash;
@@ -87,9 +85,7 @@ function restoreForm({ name, databases = [], moves = [] }, parts, { status, quer
   const choice = html`<label class="field"><span>Database</span><select @change=${picked}>
     ${parts.map((it) => html`<option ?selected=${it === part}>${it}</option>`)}
   </select></label>`;
-  const elsewhere = primary && primary !== status.node;
   return html`<form class="padded" @submit=${submit}>
-    ${elsewhere ? notice('idle', `A running application is restored on its primary, ${nodeName(primary)}. Use that node's console, or first move the application to ${nodeName(status.node)}.`) : nothing}
     ${timeline(atMs, moves)}
     <div class="actions">${PRESETS.map(([label, ageMs]) => button(label, () => choose(now() - ageMs)))}</div>
     <div class="row">

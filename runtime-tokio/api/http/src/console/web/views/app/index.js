@@ -52,7 +52,7 @@ export function appView(context) {
   if (!hasLeader) {
     return html`${heading({ title: name, parent, state: badge('unknown') })}
       ${needsLeader('The state of this application is unknown, and it cannot be changed.')}
-      ${session.owner ? logsTab(name, [], context.status.node) : nothing}`;
+      ${session.owner ? logsTab(name, { preset: context.status.node }) : nothing}`;
   }
   const live = poll(`app ${name}`, (signal) => load(name, signal));
   const app = live.data;
@@ -84,7 +84,8 @@ function logsOf({ name, mode, instances, deployment }, { status }) {
   const nodes = [...new Set([...instances, ...others].map((it) => it.node))];
   const services = deployment?.services?.map((it) => it.name);
   // Only a singleton has one output that can be followed across moves.
-  return logsTab(name, nodes, mode === 'singleton' ? undefined : instances[0]?.node, services);
+  const preset = mode === 'singleton' ? undefined : instances[0]?.node;
+  return logsTab(name, { nodes, preset, services, hasAccessLog: Boolean(deployment?.urls.length) });
 }
 
 /**

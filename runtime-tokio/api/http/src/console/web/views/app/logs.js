@@ -1,9 +1,9 @@
-// An application's output, followed across moves.
+// An application's output, followed across moves, or the requests that the ingresses have served for it.
 
 import { current, replaceQuery } from '../../lib/address.js';
 import { events, url } from '../../lib/api.js';
 import { display, toArray } from '../../lib/bytes.js';
-import { clipped, clock, number } from '../../lib/format.js';
+import { clipped, clock, duration, number, size } from '../../lib/format.js';
 import { POLL_MS, pause, redraw, subscribe } from '../../lib/live.js';
 import { nodeName } from '../../lib/status.js';
 import { loaded } from '../../parts/layout.js';
@@ -12,56 +12,82 @@ import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 
 const MAX_LINES = 1000;
 const MAX_LINE_CHARS = 4000;
+const LOGS = [
+  ['', 'Output'],
+  ['access', 'Access log'],
+];
 /** The escape sequences with which programs colour their output or move the cursor, as `display` shows them. */
 const COLOURS = /\\u\{1b\}\[[\d;?]*[A-Za-z]/g;
 
-/** @typedef {{ node: string, text: string, atMs?: number, isNote?: boolean, isOpen?: boolean }} Line */
+/** @typedef {{ node: string, text: string, atMs?: number, tone?: Tone, isOpen?: boolean }} Line */
 /** @typedef {{ node: string, text: Bytes, times_ms?: number[], note?: string }} Output */
 
 /** @type {Line[] | undefined} */
 let frozen;
 
 /**
- * @param {string} name
- * @param {string[]} nodes Those that can be chosen.
- * @param {string} [preset] The node until one is chosen. By default, where the application runs.
- * @param {string[]} [services] Those of a stack.
+ * @typedef {object} Choices
+ * @property {string[]} [nodes]
+ * @property {string} [preset] The node until one is chosen. By default, where the application runs.
+ * @property {string[]} [services] Those of a stack.
+ * @property {boolean} [hasAccessLog]
  */
-export function logsTab(name, nodes, preset, services = []) {
+
+/**
+ * @param {string} name
+ * @param {Choices} choices
+ */
+export function logsTab(name, { nodes = [], preset, services = [], hasAccessLog = false }) {
   const { query } = current();
-  const node = query.get('node') ?? preset;
-  const service = query.get('service');
+  const isAccess = hasAccessLog && query.get('log') === 'access';
+  const node = query.get('node') || (isAccess ? '' : (preset ?? ''));
+  const service = isAccess ? '' : (query.get('service') ?? '');
   const chosen = (node ? url`&node=${node}` : '') + (service ? url`&service=${service}` : '');
-  const path = url`/v1/apps/${name}/logs/watch?lines=${MAX_LINES}` + chosen;
+  const path = url`/v1/apps/${name}/${isAccess ? 'access-log' : 'logs'}/watch?lines=${MAX_LINES}` + chosen;
   const live = subscribe(path, (/** @type {import('../../lib/live.js').Live<Line[]>} */ state, signal) => {
     frozen = undefined;
-    return follow(path, state, signal);
+    // The stream of an empty access log sends nothing.
+    if (isAccess) state.data = [];
+    return follow(path, isAccess ? withRequest : appended, state, signal);
   });
   frozen = query.has('paused') ? (frozen ?? live.data) : undefined;
   const wanted = (query.get('q') ?? '').toLowerCase();
   const show = (/** @type {Line[]} */ latest) => {
     const lines = (frozen ?? latest).filter((it) => it.text.toLowerCase().includes(wanted));
-    const none = html`<p><small>No output${wanted && ' matches the filter'}.</small></p>`;
-    const limit = html`<p><small>These are the latest ${number(MAX_LINES)} lines. For older ones: quorate app logs --lines</small></p>`;
-    return html`<div class="log" tabindex="0" role="region" aria-label="Output">
+    const none = html`<p><small>No ${isAccess ? 'request' : 'output'}${wanted ? ' matches the filter' : ' yet'}.</small></p>`;
+    const older = `quorate app logs ${isAccess ? '--access ' : ''}--lines`;
+    const limit = html`<p><small>These are the latest ${number(MAX_LINES)} lines. For older ones: ${older}</small></p>`;
+    return html`<div class="log" tabindex="0" role="region" aria-label=${isAccess ? 'Access log' : 'Output'}>
       <div>${latest.length < MAX_LINES ? nothing : limit}${lines.length > 0 ? lines.map(line) : none}</div>
     </div>`;
   };
-  const picked = (/** @type {{ target: HTMLSelectElement }} */ { target }) => replaceQuery({ node: target.value });
-  const choice = html`<select aria-label="Node" @change=${picked}>
-    ${preset ? nothing : html`<option value="">Where it runs</option>`}
-    ${nodes.map((it) => html`<option value=${it} ?selected=${it === node}>${nodeName(it)}</option>`)}
-  </select>`;
-  const pickedService = (/** @type {{ target: HTMLSelectElement }} */ { target }) =>
-    replaceQuery({ service: target.value });
-  const serviceChoice = html`<select aria-label="Service" @change=${pickedService}>
-    <option value="">All services</option>
-    ${services.map((it) => html`<option value=${it} ?selected=${it === service}>${it}</option>`)}
-  </select>`;
+  const anyNode = isAccess ? [['', 'All ingresses']] : preset ? [] : [['', 'Where it runs']];
   return html`<div class="panel">
-    <header>${filter('Filter lines')}${services.length > 1 ? serviceChoice : nothing}${nodes.length > 1 ? choice : nothing}${toggle('Pause', 'paused')}</header>
+    <header>
+      ${filter('Filter lines')}
+      ${hasAccessLog ? choice('Log', 'log', isAccess ? 'access' : '', LOGS) : nothing}
+      ${services.length > 1 && !isAccess ? choice('Service', 'service', service, [['', 'All services'], ...services.map((it) => [it, it])]) : nothing}
+      ${nodes.length > 1 ? choice('Node', 'node', node, [...anyNode, ...nodes.map((it) => [it, nodeName(it)])]) : nothing}
+      ${toggle('Pause', 'paused')}
+    </header>
     ${loaded(live, show)}
   </div>`;
+}
+
+/**
+ * A choice for a parameter of the address.
+ * @param {string} label
+ * @param {string} parameter
+ * @param {string} value
+ * @param {string[][]} options Each value with its label.
+ */
+function choice(label, parameter, value, options) {
+  const picked = (/** @type {{ target: HTMLSelectElement }} */ { target }) =>
+    // The nodes that run an application need not be its ingresses.
+    replaceQuery({ node: parameter === 'log' ? '' : (current().query.get('node') ?? ''), [parameter]: target.value });
+  return html`<select aria-label=${label} @change=${picked}>
+    ${options.map(([id, text]) => html`<option value=${id} .selected=${id === value}>${text}</option>`)}
+  </select>`;
 }
 
 /**
@@ -76,17 +102,18 @@ export function outputOf(pieces, label) {
 }
 
 /** @param {Line} line */
-function line({ node, text, atMs, isNote }) {
+function line({ node, text, atMs, tone }) {
   return html`<p><small>${atMs ? clock(atMs) : nothing} ${nodeName(node)}</small
-    ><bdi class=${isNote ? 'note' : nothing}>${text}</bdi></p>`;
+    ><bdi class=${tone ?? nothing}>${text}</bdi></p>`;
 }
 
 /**
  * @param {string} path
+ * @param {(before: Line[], document: any) => Line[]} add
  * @param {import('../../lib/live.js').Live<Line[]>} state
  * @param {AbortSignal} signal
  */
-async function follow(path, state, signal) {
+async function follow(path, add, state, signal) {
   while (!signal.aborted) {
     // A new stream repeats the latest lines.
     /** @type {Line[]} */
@@ -96,8 +123,8 @@ async function follow(path, state, signal) {
     const wanted = AbortSignal.any([signal, hiding.signal]);
     document.addEventListener('visibilitychange', () => document.hidden && hiding.abort(), { signal: wanted });
     try {
-      for await (const output of document.hidden ? [] : events(path, wanted)) {
-        lines = appended(lines, output);
+      for await (const item of document.hidden ? [] : events(path, wanted)) {
+        lines = add(lines, item);
         Object.assign(state, { data: lines, error: undefined });
         redraw();
       }
@@ -116,7 +143,8 @@ async function follow(path, state, signal) {
  * @returns {Line[]}
  */
 function appended(before, { node, text, times_ms = [], note }) {
-  const lines = note ? [...before, { node, text: note, isNote: true }] : [...before];
+  /** @type {Line[]} */
+  const lines = note ? [...before, { node, text: note, tone: 'warn' }] : [...before];
   const decoded = typeof text === 'string' ? text : new TextDecoder().decode(toArray(text.hex));
   for (const [index, piece] of (decoded.match(/[^\n]*\n|[^\n]+/g) ?? []).entries()) {
     const last = lines.at(-1);
@@ -126,4 +154,28 @@ function appended(before, { node, text, times_ms = [], note }) {
     lines.push({ node, text: whole, atMs: start?.atMs ?? times_ms[index], isOpen: !piece.endsWith('\n') });
   }
   return lines.slice(-MAX_LINES);
+}
+
+/**
+ * @param {Line[]} before
+ * @param {Access | AccessGap} entry
+ * @returns {Line[]}
+ */
+function withRequest(before, entry) {
+  const kept = before.slice(1 - MAX_LINES);
+  if ('note' in entry) return [...kept, { node: entry.node, text: entry.note, tone: 'warn' }];
+  const { node, time_ms, status, method, host, path, duration_us, bytes, client, grpc_status, error, user_agent } =
+    entry;
+  const parts = [
+    `${status} ${method} ${host}${path}`,
+    duration(duration_us / 1000),
+    size(bytes),
+    client,
+    grpc_status !== undefined && `gRPC status ${grpc_status}`,
+    error,
+    user_agent,
+  ];
+  const text = clipped(display(parts.filter(Boolean).join('  ')), MAX_LINE_CHARS);
+  const tone = status >= 500 || error ? 'bad' : status >= 400 || grpc_status ? 'warn' : undefined;
+  return [...kept, { node, text, atMs: time_ms, tone }];
 }

@@ -5,13 +5,15 @@ import { href } from '../../lib/address.js';
 import { get, url } from '../../lib/api.js';
 import { capitalized, counted, duration, number, size } from '../../lib/format.js';
 import { poll } from '../../lib/live.js';
-import { rates, record, samples, watchMetrics } from '../../lib/samples.js';
+import { rates, record, samples } from '../../lib/samples.js';
+import { BYTES, CHANGES, COUNT, MILLICORES, PER_SECOND } from '../../lib/scales.js';
 import { nodeName } from '../../lib/status.js';
 import { graph } from '../../parts/graph.js';
 import { button, empty, notice, panel } from '../../parts/layout.js';
 import { table } from '../../parts/table.js';
 import { badge, joined, NONE, nodeLink, sentence, time, toneOf } from '../../parts/text.js';
 import { html, nothing } from '../../vendor/lit-html/lit-html.js';
+import { traffic } from './traffic.js';
 
 const MAX_MOVES = 8;
 const MAX_GRAPHED_INSTANCES = 6;
@@ -25,6 +27,7 @@ const PANELS = [
   instances,
   services,
   losses,
+  traffic,
   resources,
   certificates,
   databases,
@@ -134,29 +137,28 @@ async function readUsage(name, signal) {
   return all;
 }
 
-/**
- * @param {App} app
- * @param {Context} context
- */
-function resources({ name, deployment }, { status }) {
+/** @param {App} app */
+function resources({ name }) {
   const all = poll(`usage ${name}`, (signal) => readUsage(name, signal), USAGE_POLL_MS).data ?? [];
-  if (deployment?.urls.length) watchMetrics();
-  const activity = [
-    ['Commits', `commits ${name}`],
-    [`Requests through ${nodeName(status.node)}`, `ingress_responses_total ${name}`],
-  ]
-    .filter(([, counter]) => samples(counter).length > 0)
-    .map(([title, counter]) => graph(title, rates(counter), (it) => `${number(it)}/s`));
+  const counter = `commits ${name}`;
+  const commits = samples(counter).length > 0 ? [graph('Commits', rates(counter), PER_SECOND)] : [];
   const graphs = (/** @type {Usage} */ { node, samples }) => {
     const cpu = samples.map((it) => ({ atMs: it.at_ms, value: it.millicores }));
     const memory = samples.map((it) => ({ atMs: it.at_ms, value: it.memory_bytes }));
-    return [
-      graph(`CPU on ${nodeName(node)}`, cpu, (it) => `${number(Math.ceil(it / 10))} % of a core`),
-      graph(`Memory on ${nodeName(node)}`, memory, size),
-    ];
+    return [graph(`CPU on ${nodeName(node)}`, cpu, MILLICORES), graph(`Memory on ${nodeName(node)}`, memory, BYTES)];
   };
-  const shown = [...all.slice(0, MAX_GRAPHED_INSTANCES).flatMap(graphs), ...activity];
-  return shown.length > 0 ? panel('Resources', html`<div class="graphs">${shown}</div>`) : nothing;
+  const measured = all.filter((it) => !it.problem);
+  const shown = [...measured.slice(0, MAX_GRAPHED_INSTANCES).flatMap(graphs), ...commits];
+  const unmeasured = all.flatMap(({ node, problem }) =>
+    problem ? notice('warn', sentence(`Not measured on ${nodeName(node)}: ${problem}`)) : [],
+  );
+  if (all.length === 0) return nothing;
+  return panel(
+    'Resources',
+    [unmeasured, shown.length > 0 ? html`<div class="graphs">${shown}</div>` : nothing],
+    measured.length > MAX_GRAPHED_INSTANCES &&
+      html`<small>${MAX_GRAPHED_INSTANCES} of ${measured.length} instances</small>`,
+  );
 }
 
 /** @param {App} app */
@@ -222,8 +224,8 @@ function history({ name, moves = [], databases }) {
   };
   const latest = moves.slice(-MAX_MOVES).reverse();
   const graphs = html`<div class="graphs">
-    ${graph('Ready instances', samples(`ready ${name}`), number)}
-    ${databases ? graph('Largest replica lag', samples(`lag ${name}`), (it) => counted(it, 'change')) : nothing}
+    ${graph('Ready instances', samples(`ready ${name}`), COUNT)}
+    ${databases ? graph('Largest replica lag', samples(`lag ${name}`), CHANGES) : nothing}
   </div>`;
   return html`<div class="columns">
     ${panel('Moves', latest.length > 0 ? html`<ol class="events">${latest.map(item)}</ol>` : empty('None yet.'))}

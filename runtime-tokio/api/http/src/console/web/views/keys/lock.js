@@ -1,6 +1,7 @@
-// The holder of a lock or an election. The API looks locks up by name, and has no list of them.
+// The holder of a lock or an election. The status view lists them.
 
-import { hasStatus, ROOT, send } from '../../lib/api.js';
+import { href } from '../../lib/address.js';
+import { hasStatus, send } from '../../lib/api.js';
 import { toHex } from '../../lib/bytes.js';
 import { quorate } from '../../lib/format.js';
 import { watch } from '../../lib/live.js';
@@ -19,7 +20,7 @@ export function lockLookup({ session, query, hasLeader }) {
   /** @type {LockState['holder'] | undefined} */
   const holder = live?.data?.holder;
   /** @type {unknown} */
-  let content = empty(html`Enter a name. The <a href="${ROOT}/#names">status page</a> lists the locks.`);
+  let content = empty(html`Enter a name. The <a href=${href(['status'])}>status view</a> lists the locks.`);
   if (live) content = hasStatus(live.error, 404) ? empty('Nobody holds it or waits for it.') : loaded(live, details);
   return html`<div class="panel">
     <header>${filter('Name of a lock or election')}
