@@ -80,7 +80,7 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "{{ $value }} keys have conflicting writes on {{ $labels.instance }}"
-          description: "No data is lost. Resolve the conflicts on the node's status page."
+          description: "No data is lost. Resolve the conflicts in the status view of the node's console."
 
       - alert: QuorateDiskFillsUp
         # Extrapolate only from at least three hours of data.
