@@ -18,7 +18,7 @@ export function setSecret(known, name) {
   const unencrypted = notice('warn', 'This connection has no TLS, so the network can read the value.');
   ask({
     title: name ? `Replace ${name}` : 'New secret',
-    text: html`<p>The value is encrypted for the nodes that need it. Nobody can display it afterwards.</p>
+    text: html`<p>The value is encrypted for the nodes that need it, and is never shown again.</p>
       ${isSecureContext ? nothing : unencrypted}`,
     verb: 'Set',
     fields: [

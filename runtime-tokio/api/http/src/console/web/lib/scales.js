@@ -4,9 +4,9 @@ import { clock, counted, duration, number, size } from './format.js';
 
 /** The value axis has this many steps above zero. */
 const VALUE_STEPS = 2;
-const MAX_TIME_TICKS = 4;
+const MAX_TIME_TICKS = 3;
 const MINUTE_MS = 60_000;
-const TIME_STEPS_MS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 300, 600, 900, 1800, 3600].map((it) => it * 1000);
+const TIME_STEPS_MS = [1, 2, 5, 10, 15, 20, 30, 60, 120, 180, 240, 300, 600, 900, 1800, 3600].map((it) => it * 1000);
 
 /**
  * @typedef {object} Unit
