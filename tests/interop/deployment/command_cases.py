@@ -1,4 +1,4 @@
-"""What release commands, jobs and `app exec` promise for every backend. `commands.py` runs this in a disposable system."""
+"""What release commands, jobs, `app exec` and `app usage` promise for every backend. `commands.py` runs this."""
 
 import contextlib
 import json
@@ -6,10 +6,12 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
 import unittest
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
@@ -23,6 +25,7 @@ DATA = Path("/srv/node")
 WORK = Path("/srv/work")
 UID = 65534
 PORT = 18080
+HTTP = "127.0.0.1:4480"
 SERVER = ["/bin/busybox", "httpd", "-f", "-p", str(PORT), "-h", str(WORK)]
 SQL = 'sqlite3 -cmd ".timeout 9000" "$QUORATE_DATABASE_MAIN"'
 ENGINE = {
@@ -172,14 +175,15 @@ class Node:
     process: subprocess.Popen[bytes]
 
     @classmethod
-    def start(cls) -> None:
+    def start(cls, *wrapper: str) -> None:
+        command = [*wrapper, BINARY, "up", "--apps", "--listen=127.0.0.1:4470"]
         with Path("/srv/node.log").open("a") as log:
-            cls.process = subprocess.Popen([BINARY, "up", "--apps", "--listen=127.0.0.1:4470"], stdout=log, stderr=log)
+            cls.process = subprocess.Popen(command, stdout=log, stderr=log)
         wait("the node starts", lambda: quorate("cluster", "status").returncode == 0)
 
 
 def setUpModule() -> None:
-    os.environ.update(QUORATE_DATA=str(DATA), QUORATE_HTTP="off", HOME="/srv")
+    os.environ.update(QUORATE_DATA=str(DATA), QUORATE_HTTP=HTTP, HOME="/srv")
     WORK.mkdir(parents=True)
     os.chown(WORK, UID, UID)
     (WORK / "index.html").write_text("served")
@@ -374,6 +378,63 @@ class Pool(Case):
         apply('mode = "pool"')
         done = shell("echo $OWN; exit 6")
         self.assertEqual((done.returncode, done.stdout), (6, b"own1\n"))
+
+
+def latest_usage() -> tuple[int, int]:
+    """The program's thousandths of a core and its bytes, or -1 for both before the first sample."""
+    lines = quorate("app", "usage", "shop", "--json").stdout.splitlines()
+    samples = [sample for line in lines for sample in json.loads(line)["samples"]]
+    return (samples[-1]["millicores"], samples[-1]["memory_bytes"]) if samples else (-1, -1)
+
+
+def metric(name: str) -> float:
+    with urllib.request.urlopen(f"http://{HTTP}/metrics") as response:
+        found = re.search(rf'^{name}{{app="shop"}} (\S+)$', response.read().decode(), re.MULTILINE)
+    assert found, f"{name} is missing"
+    return float(found[1])
+
+
+class Usage(Case):
+    def check_figures(self) -> None:
+        """The server's grandchild takes 40 MB, and spins for as long as a file exists."""
+        script = WORK / "cgi-bin/load"
+        script.parent.mkdir(exist_ok=True)
+        script.write_text(
+            "#!/bin/sh\nheld=$(busybox yes | head -c 40000000)\necho\nwhile [ -e /srv/work/busy ]; do :; done\n"
+        )
+        script.chmod(0o755)
+        apply()
+        wait("the program is measured", lambda: latest_usage()[1] > 0)
+        self.assertLess(latest_usage()[1], 20_000_000)
+        (WORK / "busy").touch()
+        with socket.create_connection(("127.0.0.1", PORT)) as client:
+            client.sendall(b"GET /cgi-bin/load HTTP/1.0\r\n\r\n")
+            wait("the load shows", lambda: 100 < latest_usage()[0] < 1_200 and latest_usage()[1] > 35_000_000)
+            self.assertGreater(metric("quorate_app_memory_bytes"), 35_000_000)
+            self.assertGreater(metric("quorate_app_cpu_cores"), 0)
+            (WORK / "busy").unlink()
+        wait("the load is gone", lambda: 0 <= latest_usage()[0] < 50 and latest_usage()[1] < 20_000_000)
+
+    @unittest.skipIf(BACKEND == "custom", "its processes are unknown")
+    def test_a_program_is_measured_with_its_children(self) -> None:
+        self.check_figures()
+
+    @unittest.skipUnless(IS_CONTAINER, "only an engine has figures of its own")
+    def test_a_node_that_cannot_see_the_container_asks_the_engine(self) -> None:
+        Node.process.terminate()
+        Node.process.wait()
+        Node.start("unshare", "--pid", "--fork", "--mount-proc")
+        try:
+            self.check_figures()
+        finally:
+            os.kill(processes(f"{BINARY} up")[0], signal.SIGTERM)
+            Node.process.wait()
+            Node.start()
+
+    @unittest.skipUnless(BACKEND == "custom", "the others are measured")
+    def test_a_custom_backend_is_refused(self) -> None:
+        apply()
+        self.assertIn(b"custom `backend`", quorate("app", "usage", "shop").stderr)
 
 
 @unittest.skipUnless(BACKEND == "unit", "only systemd has dynamic users")

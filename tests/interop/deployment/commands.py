@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests release commands, jobs and `app exec` with real container engines, systemd and a custom backend.
+"""Tests release commands, jobs, `app exec` and `app usage` with real container engines, systemd and a custom backend.
 
 Usage: commands.py BINARY [BACKEND...]. Each backend runs `command_cases.py` in namespaces of its own.
 The variable `CASES` selects some of them, as in `Exec Jobs`.

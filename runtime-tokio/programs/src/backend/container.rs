@@ -53,7 +53,7 @@ impl<'a> Container<'a> {
         Ok(Container { definition, image, name, engine: Engine::find()?, output: None })
     }
 
-    fn path(&self, what: &str) -> String {
+    pub(super) fn path(&self, what: &str) -> String {
         format!("/containers/{}{what}", self.name)
     }
 

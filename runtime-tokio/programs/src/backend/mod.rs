@@ -35,6 +35,7 @@ pub mod errors;
 pub mod images;
 mod journal;
 pub(crate) mod limits;
+pub mod meter;
 pub mod owner;
 mod process;
 pub mod side;

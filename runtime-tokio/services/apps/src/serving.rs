@@ -8,8 +8,7 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::jobs::Job;
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
-use quorate_core::machine::bug;
-use quorate_programs::backend::stack::Running;
+use quorate_core::machine::{NodeId, bug};
 use quorate_runtime_tokio::{Node, task};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -19,7 +18,7 @@ use tracing::info;
 use crate::jobs::Scheduler;
 use crate::program::Program;
 use crate::provision::Provisions;
-use crate::usage::{self, Subject};
+use crate::usage::{self, Meter};
 
 /// A program that is ready.
 #[derive(Clone, Debug)]
@@ -44,19 +43,12 @@ impl Serving {
         self.lock().get(app).map(|(served, _)| (served.clone(), served.connections.subscribe()))
     }
 
-    pub(crate) fn begin(&self, definition: Arc<Definition>, program: Program) {
+    pub(crate) fn begin(&self, definition: Arc<Definition>, program: Program, me: NodeId) {
         self.lock().entry(definition.name.clone()).or_insert_with(|| {
             let (history, usage) = watch::channel(usage::History::default());
-            // The process of a unit or a container is only its proxy, and a simulated one is none.
-            if let Some(main) =
-                program.process().filter(|_| !definition.run.is_empty() && !cfg!(madsim))
-            {
-                task::spawn(usage::record(move || vec![Subject::Program(main)], history));
-            } else if definition.stack.is_some() {
-                let program = program.clone();
-                let subject = |it: &Running| Subject::Container(it.service.clone(), it.process);
-                let subjects = move || program.containers().running.values().map(subject).collect();
-                task::spawn(usage::record(subjects, history));
+            // A simulated program has no processes.
+            if let Some(meter) = Meter::new(&definition, &program, me).filter(|_| !cfg!(madsim)) {
+                task::spawn(usage::record(meter, history));
             }
             let served = Served { definition, program, connections: watch::Sender::new(()), usage };
             (served, Schedulers::new())

@@ -576,7 +576,7 @@ impl Steps {
         if let (Some(definition), Some((_, program))) =
             (self.started.get(app), self.programs.get(app))
         {
-            self.serving.begin(Arc::clone(definition), program.clone());
+            self.serving.begin(Arc::clone(definition), program.clone(), self.node.id());
         }
     }
 

@@ -1,16 +1,18 @@
 //! Measures the processor time and memory of a program, and keeps a short history.
 
+mod meter;
+mod processes;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::fs;
 use std::time::Duration;
 
-use nix::unistd::{Pid, SysconfVar, sysconf};
-use quorate_platform::process::descendants;
 use quorate_runtime_tokio::host::wall;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+
+pub(crate) use meter::Meter;
+use meter::Readings;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Number of samples that are kept, which covers ten minutes.
@@ -36,23 +38,14 @@ pub(crate) struct History {
     pub(crate) services: BTreeMap<String, VecDeque<Sample>>,
 }
 
-/// Processes that are measured together, with all their descendants.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Subject {
-    /// The main process of a plain program.
-    Program(i32),
-    /// The first process of a container of this service.
-    Container(String, i32),
-}
-
-/// Samples the current `subjects` until the history has no reader.
-pub(crate) async fn record(subjects: impl Fn() -> Vec<Subject>, history: watch::Sender<History>) {
-    let mut previous = None::<(Instant, BTreeMap<Subject, (u64, u64)>)>;
+/// Samples the `meter` until the history has no reader.
+pub(crate) async fn record(mut meter: Meter, history: watch::Sender<History>) {
+    let mut previous = None::<(Instant, Readings)>;
     while !history.is_closed() {
-        let all = subjects().into_iter().filter_map(|it| measure(&it).map(|used| (it, used)));
-        let Ok(now) = spawn_blocking(|| all.collect::<BTreeMap<_, _>>()).await else { return };
-        if let Some((since, before)) = previous.replace((Instant::now(), now.clone()))
-            && !now.is_empty()
+        let now = meter.read().await;
+        // After a failed reading, the last good one remains the base.
+        if !now.is_empty()
+            && let Some((since, before)) = previous.replace((Instant::now(), now.clone()))
         {
             let elapsed_ms = (since.elapsed().as_millis() as u64).max(1);
             let empty = Sample { at_ms: wall().0, millicores: 0, memory_bytes: 0 };
@@ -60,12 +53,8 @@ pub(crate) async fn record(subjects: impl Fn() -> Vec<Subject>, history: watch::
             let mut services = BTreeMap::new();
             for (subject, (cpu_ms, memory_bytes)) in &now {
                 let before_ms = before.get(subject).map_or(0, |(cpu_ms, _)| *cpu_ms);
-                let own = match subject {
-                    Subject::Container(service, _) => {
-                        Some(services.entry(service).or_insert(empty))
-                    }
-                    Subject::Program(_) => None,
-                };
+                let own =
+                    subject.as_ref().map(|(service, _)| services.entry(service).or_insert(empty));
                 for sample in own.into_iter().chain([&mut total]) {
                     sample.millicores += cpu_ms.saturating_sub(before_ms) * 1_000 / elapsed_ms;
                     sample.memory_bytes += memory_bytes;
@@ -88,62 +77,4 @@ pub(crate) async fn record(subjects: impl Fn() -> Vec<Subject>, history: watch::
 fn append(samples: &mut VecDeque<Sample>, sample: Sample) {
     samples.drain(..samples.len().saturating_sub(MAX_SAMPLES - 1));
     samples.push_back(sample);
-}
-
-/// Returns the processor time in milliseconds and the memory, or `None` if the processes have ended or the
-/// system has no `/proc`.
-fn measure(subject: &Subject) -> Option<(u64, u64)> {
-    let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
-    let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
-    let (mut ticks, all) = match *subject {
-        // They all descend from its watchdog, which adopts the orphans.
-        Subject::Program(main) => {
-            let watchdog = counters(main)?.parent;
-            (counters(watchdog)?.exited_ticks, descendants(Pid::from_raw(watchdog)))
-        }
-        Subject::Container(_, first) => {
-            counters(first)?;
-            (0, [vec![Pid::from_raw(first)], descendants(Pid::from_raw(first))].concat())
-        }
-    };
-    let mut bytes = 0;
-    for process in all.iter().map(|it| it.as_raw()) {
-        let Counters { own_ticks, exited_ticks, pages, .. } = counters(process).unwrap_or_default();
-        ticks += own_ticks + exited_ticks;
-        // That figure costs a walk of the page tables, so a single process does without it.
-        let shared = (all.len() > 1).then(|| share(process));
-        bytes += shared.flatten().unwrap_or(pages * page_bytes);
-    }
-    Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, bytes))
-}
-
-/// Returns a process's resident memory, with each page divided among the processes that share it.
-fn share(process: i32) -> Option<u64> {
-    let totals = fs::read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
-    let line = totals.lines().find_map(|line| line.strip_prefix("Pss:"))?;
-    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
-}
-
-#[derive(Default)]
-struct Counters {
-    parent: i32,
-    own_ticks: u64,
-    /// The clock ticks of the children that it has waited for.
-    exited_ticks: u64,
-    pages: u64,
-}
-
-fn counters(process: i32) -> Option<Counters> {
-    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The name before the fields may contain anything.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    // The numbers are those of proc_pid_stat(5).
-    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    Some(Counters {
-        parent: field(4)?.try_into().ok()?,
-        own_ticks: field(14)? + field(15)?,
-        exited_ticks: field(16)? + field(17)?,
-        pages: field(24)?,
-    })
 }

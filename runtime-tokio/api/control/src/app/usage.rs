@@ -19,10 +19,10 @@ impl Apps<'_> {
         let view = self.view().await?;
         let definition = &view.app(name).ok_or_else(|| missing(name))?.definition;
         let is_stack = definition.stack.is_some();
-        if definition.run.is_empty() && !is_stack {
+        if definition.backend.is_some() {
             let message = format!(
-                "only a program that is started with `run`, or a stack, is measured: for `{name}`, use `docker \
-                 stats` or `systemctl status` on its node"
+                "`{name}` has a custom `backend`, so its processes are unknown: measure them with that \
+                 backend's tools"
             );
             return Err(Failure::refused(message));
         }

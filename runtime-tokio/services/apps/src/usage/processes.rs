@@ -1,0 +1,86 @@
+//! Reads what processes use from `/proc`. Each function returns the processor time in milliseconds and
+//! the memory in bytes, or `None` if the processes have ended or the system has no `/proc`.
+
+use std::fs;
+use std::path::Path;
+
+use nix::unistd::{Pid, SysconfVar, sysconf};
+use quorate_platform::process::descendants;
+
+/// Measures a plain program by its `main` process.
+pub(super) fn of_program(main: i32) -> Option<(u64, u64)> {
+    // Its processes all descend from its watchdog, which adopts the orphans.
+    let watchdog = counters(main)?.parent;
+    sum(counters(watchdog)?.exited_ticks, &descendants(Pid::from_raw(watchdog)))
+}
+
+/// Measures a container by its `first` process.
+pub(super) fn of_container(first: i32) -> Option<(u64, u64)> {
+    counters(first)?;
+    sum(0, &[vec![Pid::from_raw(first)], descendants(Pid::from_raw(first))].concat())
+}
+
+/// Measures the processes in a cgroup and in those below it.
+pub(super) fn of_group(group: &Path) -> Option<(u64, u64)> {
+    let all = members(group);
+    let (cpu_ms, bytes) = sum(0, &all).filter(|_| !all.is_empty())?;
+    // Only the cgroup knows the time of the orphans, which systemd reaps. In version 1 it has no such file.
+    let stat = fs::read_to_string(group.join("cpu.stat")).unwrap_or_default();
+    let used_us =
+        stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse::<u64>().ok());
+    Some((used_us.map_or(cpu_ms, |it| it / 1_000), bytes))
+}
+
+fn members(group: &Path) -> Vec<Pid> {
+    let listed = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+    let own = listed.lines().filter_map(|line| line.parse().ok()).map(Pid::from_raw);
+    let entries = fs::read_dir(group).into_iter().flatten().flatten();
+    let below = entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_dir()));
+    own.chain(below.flat_map(|entry| members(&entry.path()))).collect()
+}
+
+/// Adds what `all` use to the `ticks` of the processes that have exited.
+fn sum(mut ticks: u64, all: &[Pid]) -> Option<(u64, u64)> {
+    let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
+    let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
+    let mut bytes = 0;
+    for process in all.iter().map(|it| it.as_raw()) {
+        let Counters { own_ticks, exited_ticks, pages, .. } = counters(process).unwrap_or_default();
+        ticks += own_ticks + exited_ticks;
+        // That figure costs a walk of the page tables, so a single process does without it.
+        let shared = (all.len() > 1).then(|| share(process));
+        bytes += shared.flatten().unwrap_or(pages * page_bytes);
+    }
+    Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, bytes))
+}
+
+/// Returns a process's resident memory, with each page divided among the processes that share it.
+fn share(process: i32) -> Option<u64> {
+    let totals = fs::read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
+    let line = totals.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}
+
+#[derive(Default)]
+struct Counters {
+    parent: i32,
+    own_ticks: u64,
+    /// The clock ticks of the children that it has waited for.
+    exited_ticks: u64,
+    pages: u64,
+}
+
+fn counters(process: i32) -> Option<Counters> {
+    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    // The name before the fields may contain anything.
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    // The numbers are those of proc_pid_stat(5).
+    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+    Some(Counters {
+        parent: field(4)?.try_into().ok()?,
+        own_ticks: field(14)? + field(15)?,
+        exited_ticks: field(16)? + field(17)?,
+        pages: field(24)?,
+    })
+}
