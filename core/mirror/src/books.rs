@@ -29,6 +29,8 @@ use quorate_store::hash::Hash;
 use quorate_store::store::Founding;
 use serde::{Deserialize, Serialize};
 
+use crate::demand::Demand;
+
 /// Default total quota of a mirror, in bytes.
 pub const QUOTA_BYTES: u64 = 25_000_000_000;
 /// The default quota of an owner is the mirror's total quota divided by this number.
@@ -261,6 +263,7 @@ pub struct Books {
     leaving_bytes: u64,
     /// The sum of all accounts' quotas, in bytes.
     reserved_bytes: u64,
+    pub(super) demand: Demand,
 }
 
 impl Books {
@@ -279,6 +282,7 @@ impl Books {
             held_bytes: 0,
             leaving_bytes: 0,
             reserved_bytes: 0,
+            demand: Demand::default(),
         }
     }
 
@@ -292,6 +296,12 @@ impl Books {
     #[must_use]
     pub fn get(&self, store: &Hash) -> Option<&MirroredStore> {
         self.stores.get(store)
+    }
+
+    /// Returns the priority by which `lease` on `store` is evicted: its owner's, raised by recent reads.
+    #[must_use]
+    pub fn priority(&self, store: &Hash, lease: &Lease) -> u8 {
+        self.demand.raise(store, lease.priority)
     }
 
     /// Returns all stores, ordered by ID.
@@ -475,6 +485,7 @@ impl Books {
     pub fn gone(&mut self, store: &Hash) {
         let Some(mirrored) = self.stores.get(store) else { return };
         assert!(!mirrored.is_leased(), "a leased store must not be removed");
+        self.demand.set(*store, 0, 0);
         let mirrored = self.stores.remove(store);
         mirrored.into_iter().for_each(|mirrored| self.update_indexes(store, &mirrored, false));
     }
@@ -593,6 +604,7 @@ impl Books {
                 "{store:?} is both leased and marked for removal"
             );
         }
+        assert!(self.demand.stores().all(|store| self.stores.contains_key(&store)), "demand");
         assert_eq!(rebuilt.accounts, self.accounts, "accounts");
         assert!(self.accounts.values().all(|account| !account.stores.is_empty()), "empty accounts");
         assert_eq!(

@@ -80,18 +80,20 @@ impl Books {
     }
 
     /// Returns an owner's measured stores in eviction order: by priority, then least recently used
-    /// first.
+    /// first. A store that only reads have raised to a priority goes before one that its owner put there.
     fn eviction_order(&self, owner: &NodeId, account: &Account) -> Vec<(Hash, &MirroredStore)> {
         let measured = |store: &Hash| self.get(store).filter(|mirrored| mirrored.measured);
         let mirrored = |store: &Hash| measured(store).map(|mirrored| (*store, mirrored));
         let mut stores: Vec<(Hash, &MirroredStore)> =
             account.stores.iter().filter_map(mirrored).collect();
-        let priority = |mirrored: &MirroredStore| {
+        let priority = |store: &Hash, mirrored: &MirroredStore| {
             let lease = mirrored.leases.get(owner)?;
-            bug!(what_is_missed_most_goes => return Some(!lease.priority));
-            Some(lease.priority)
+            bug!(what_is_missed_most_goes => return Some((!lease.priority, 0)));
+            Some((self.priority(store, lease), lease.priority))
         };
-        stores.sort_by_key(|(store, mirrored)| (priority(mirrored), mirrored.active_ms, *store));
+        stores.sort_by_key(|(store, mirrored)| {
+            (priority(store, mirrored), mirrored.active_ms, *store)
+        });
         stores
     }
 }

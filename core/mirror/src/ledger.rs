@@ -25,6 +25,7 @@ enum RecordKey {
     Using(NodeId),
     Receipt(NodeId),
     Selection(NodeId),
+    Demand(Hash),
 }
 
 /// The log positions of the records that are still needed.
@@ -58,9 +59,11 @@ impl Ledger {
             Body::Spared(store) => (RecordKey::Leaving(*store), false),
             Body::Gone(store) => {
                 self.forget_leases(store);
+                self.forget(RecordKey::Demand(*store));
                 self.forget(RecordKey::Store(*store));
                 (RecordKey::Leaving(*store), false)
             }
+            Body::Demand { store, level } => (RecordKey::Demand(*store), *level > 0),
             Body::Trusted { node, .. } => (RecordKey::Trust(*node), true),
             Body::Distrusted(node) => (RecordKey::Trust(*node), false),
             Body::Evicted(eviction) => (RecordKey::Eviction(eviction.serial), true),

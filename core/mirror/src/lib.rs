@@ -22,7 +22,7 @@
 //! - [`books`]: accounting of stores, leases and quotas. A quota is a reservation, so no owner is
 //!   starved.
 //! - [`collection`]: eviction, which removes only stores that are unleased or over their owner's
-//!   quota.
+//!   quota. `demand` raises the priority of those that are being read.
 //! - [`clock`]: leases expire by the mirror's own clock, which cannot be set.
 //! - [`statement`]: the statements that mirrors sign. [`tokens`]: admission by mirror token.
 //!   [`audit`]: proofs of storage.
@@ -52,6 +52,7 @@ pub mod bucket;
 mod client;
 pub mod clock;
 pub mod collection;
+mod demand;
 #[doc(hidden)]
 pub mod grants;
 pub mod inventory;
@@ -160,6 +161,13 @@ impl Mirror {
         let client = Client::default();
         let (clock, ledger) = (MirrorClock::default(), Ledger::default());
         Mirror { config, clock, last_step: Time::ZERO, ledger, server, client }
+    }
+
+    /// Lets reads raise the priority of a mirrored store up to `limit`. By default they do not.
+    #[must_use]
+    pub fn with_read_priority(mut self, limit: u8) -> Mirror {
+        self.server.iter_mut().for_each(|server| server.demand().limit = limit);
+        self
     }
 
     /// Returns the accounting state, if this node is a mirror.
@@ -304,6 +312,7 @@ impl Machine for Mirror {
         }
         let Mirror { config, clock, ledger, server, client, .. } = self;
         let step = &mut StepContext { cx, fx, clock, ledger, config };
+        server.iter_mut().for_each(|server| server.demand().now_ms = step.ms());
         match input {
             Input::Start => {
                 // The node may have crashed before the obsolete records were deleted.
@@ -398,6 +407,7 @@ impl Command {
             | Command::TakeOver(_)
             | Command::Shared(_)
             | Command::Excluded { .. }
+            | Command::Served(_)
             | Command::Keys(_) => false,
         }
     }

@@ -145,6 +145,13 @@ pub enum Body {
         /// The stores.
         stores: Selection,
     },
+    /// A store was read.
+    Demand {
+        /// The store's ID.
+        store: Hash,
+        /// The amount by which its priority is raised from now on. Zero deletes the record.
+        level: u8,
+    },
 }
 
 /// The secondary stores that a mirror keeps for an owner, beside the main one.
@@ -327,6 +334,8 @@ pub enum Command {
         /// Those owners.
         owners: Vec<NodeId>,
     },
+    /// Reports that a member has read entries or blobs of a mirrored store.
+    Served(Hash),
 }
 
 /// A request or notification for the host.

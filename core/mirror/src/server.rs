@@ -22,6 +22,7 @@ use super::audit::{EntryPosition, PLACES, Proof};
 use super::books::{Books, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
 use super::clock::MirrorClock;
 use super::collection::Going;
+use super::demand::Demand;
 use super::message::{Body, Command, Event, Eviction, Message, MirrorNotification};
 use super::statement::{MAX_TIPS, Receipt, Signed, Statement};
 use super::tokens::Tokens;
@@ -128,6 +129,10 @@ impl Server {
         &self.books
     }
 
+    pub(super) fn demand(&mut self) -> &mut Demand {
+        &mut self.books.demand
+    }
+
     pub(super) fn evictions(&self) -> impl Iterator<Item = &Eviction> {
         self.evictions.values()
     }
@@ -152,6 +157,9 @@ impl Server {
                 self.blobs.remove(store);
                 self.excluded.remove(store);
             }
+            Body::Demand { store, level } if self.books.get(store).is_some() => {
+                self.books.demand.set(*store, *level, at_ms);
+            }
             Body::Trusted { node, trust } => self.books.trust(*node, Some(*trust)),
             Body::Distrusted(node) => self.books.trust(*node, None),
             Body::Evicted(eviction) => {
@@ -160,6 +168,7 @@ impl Server {
             }
             Body::Forgotten(serial) => drop(self.evictions.remove(serial)),
             Body::Clock
+            | Body::Demand { .. }
             | Body::Using(_)
             | Body::Unused(_)
             | Body::Receipt(_)
@@ -180,6 +189,29 @@ impl Server {
                 Some(_) => step.fx.emit(Event::Shelve(store)),
                 None => self.serve_store(step, &store, Vec::new()),
             }
+        }
+        if self.books.demand.limit == 0 {
+            self.forget_demand(step);
+        }
+    }
+
+    /// Deletes the records of reads, which earlier versions cannot decode.
+    fn forget_demand(&mut self, step: &mut StepContext<'_>) {
+        let stores: Vec<Hash> = self.books.demand.stores().collect();
+        for store in &stores {
+            self.record(step, Body::Demand { store: *store, level: 0 });
+        }
+        // The newest record is never deleted.
+        if !stores.is_empty() {
+            self.record(step, Body::Clock);
+        }
+    }
+
+    fn on_served(&mut self, step: &mut StepContext<'_>, store: Hash) {
+        if self.books.get(&store).is_some()
+            && let Some(level) = self.books.demand.after_read(&store)
+        {
+            self.record(step, Body::Demand { store, level });
         }
     }
 
@@ -450,6 +482,7 @@ impl Server {
                 self.update_limit(step, store);
                 self.collect_if_needed(step);
             }
+            Command::Served(store) => self.on_served(step, store),
             Command::Described { ticket, tips, entries } => {
                 self.on_described(step, ticket, tips, entries);
             }

@@ -40,6 +40,13 @@ pub(super) struct Reads {
 }
 
 impl Node {
+    /// Returns how often the node has read entries from its log, as it does to serve them to a peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_reads(&self) -> u64 {
+        self.reads.last
+    }
+
     /// Asks the host for the entries at `positions`. Returns `false` if too many reads are in
     /// progress.
     pub(super) fn read(

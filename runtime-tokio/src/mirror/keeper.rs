@@ -140,6 +140,8 @@ struct ServedStore {
     open: Arc<OpenStore>,
     /// The number of entries applied and parts of blobs served at the last check.
     activity: Option<u64>,
+    /// The number of reads of entries and of blobs at the last check.
+    reads: u64,
     /// When a peer was last connected, or the bucket was last behind.
     busy_at: Instant,
     /// Whether the bucket is missing some of the log.
@@ -400,6 +402,9 @@ impl MirrorReconciler {
             let Ok(bytes) = size_at(&store_dir) else { continue };
             let bytes = served.plan.wall.charged(bytes);
             let active = served.was_used().await;
+            if served.was_read().await {
+                self.books.command(Command::Served(store)).await?;
+            }
             if let Ok(support) = served.node.query(Machine::key_support).await {
                 let mut outdated =
                     self.context.outdated.lock().unwrap_or_else(PoisonError::into_inner);
@@ -495,6 +500,13 @@ impl MirrorReconciler {
 }
 
 impl ServedStore {
+    /// Returns whether members have fetched entries or blobs since the last call.
+    async fn was_read(&mut self) -> bool {
+        let Ok(of_log) = self.node.query(Machine::log_reads).await else { return false };
+        let reads = of_log + self.open.blobs.reads.load(Ordering::Relaxed);
+        std::mem::replace(&mut self.reads, reads) < reads
+    }
+
     /// Returns whether members have written or read since the last call. A mere connection is no
     /// use: an owner has one to each of its stores.
     async fn was_used(&mut self) -> bool {

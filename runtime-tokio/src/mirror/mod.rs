@@ -169,12 +169,25 @@ impl Mirror {
         bucket: Option<Arc<dyn ObjectStore>>,
         host: Host<'_>,
     ) -> Starting<'_, (Mirror, RunningMirror), MirrorError> {
-        Box::pin(Mirror::begin(terms, bucket, host))
+        Mirror::start_with_read_priority(terms, bucket, 0, host)
+    }
+
+    /// Like [`start_with_bucket`](Mirror::start_with_bucket), for a mirror on which reads raise a
+    /// store's priority up to `read_priority`.
+    #[doc(hidden)]
+    pub fn start_with_read_priority(
+        terms: Option<Terms>,
+        bucket: Option<Arc<dyn ObjectStore>>,
+        read_priority: u8,
+        host: Host<'_>,
+    ) -> Starting<'_, (Mirror, RunningMirror), MirrorError> {
+        Box::pin(Mirror::begin(terms, bucket, read_priority, host))
     }
 
     async fn begin(
         terms: Option<Terms>,
         bucket: Option<Arc<dyn ObjectStore>>,
+        read_priority: u8,
         host: Host<'_>,
     ) -> Result<(Mirror, RunningMirror), MirrorError> {
         let Host { node, data, rooms, .. } = host;
@@ -184,7 +197,7 @@ impl Mirror {
         let storage = open(&dir)?;
         let probes = storage.probes();
         let setup = Setup {
-            machine: machine(&node, terms),
+            machine: machine(&node, terms).with_read_priority(read_priority),
             edge,
             net: TokioNet,
             rooms: rooms.clone(),

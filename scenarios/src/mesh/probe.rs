@@ -55,7 +55,10 @@ impl<'a> Probe<'a> {
 
     fn handle(&mut self, input: Input<Node>) {
         self.cx.entropy += 1;
+        let reads_before = self.node.log_reads();
         let out = Recorded::step(&mut self.node, self.cx, input);
+        let reads = out.events.iter().filter(|it| matches!(it, Event::Read { .. })).count();
+        assert_eq!(self.node.log_reads() - reads_before, reads as u64, "every read is counted");
         let host = &mut self.host;
         host.sent.extend(out.sent.into_iter().map(|(_, message)| message));
         for event in out.events {

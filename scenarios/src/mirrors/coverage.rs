@@ -77,6 +77,7 @@ marks! {
         Command::TakeOver(_) => "asked: take over",
         Command::Shared(_) => "asked: shared",
         Command::Excluded { .. } => "asked: excluded",
+        Command::Served(_) => "asked: served",
     }
     /// Returns the coverage mark of a received message.
     heard(Message) in HEARD {

@@ -1,5 +1,5 @@
 //! A real owner and a real mirror, whose hosts answer at once: leases on secondary stores, the
-//! accounting of blobs, and [whom the mirror admits](admission).
+//! accounting of blobs, [reads](demand), and [whom the mirror admits](admission).
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,7 @@ use crate::memo::{remembered, remembered_identity};
 use crate::scenario::{Named, scenarios};
 
 mod admission;
+mod demand;
 mod evidence;
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "mirrors", Functions;
@@ -335,6 +336,7 @@ fn mirror_stores(seed: u64) -> (Functions, Plan<Case>) {
             admission::check_eviction,
             evidence::check,
             check_promptness,
+            demand::check,
         ];
         all.into_iter().try_for_each(|check| check(rng, mark))
     };

@@ -418,6 +418,7 @@ impl MirrorChecker {
             | Body::Using(_)
             | Body::Unused(_)
             | Body::Selected { .. }
+            | Body::Demand { .. }
             | Body::Receipt(_) => {}
         }
     }

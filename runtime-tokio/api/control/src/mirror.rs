@@ -346,6 +346,8 @@ fn held_doc(books: &Books, store: &Hash, stored: &MirroredStore, now_ms: u64) ->
     let leases = stored.leases.iter().map(|(owner, lease)| LeaseDoc {
         owner: owner.to_string(),
         priority: lease.priority,
+        raised_priority: Some(books.priority(store, lease))
+            .filter(|it| !lease.ended && *it > lease.priority),
         left_ms: (!lease.ended).then(|| lease.until_ms.saturating_sub(now_ms)),
     });
     HeldDoc {

@@ -82,6 +82,7 @@ pub(super) struct Settings {
     /// The quotas and lease terms, if this node is a mirror.
     pub(super) mirror: Option<Terms>,
     pub(super) mirror_bucket: Option<String>,
+    pub(super) mirror_read_priority: u8,
     pub(super) provider_ttl: Option<Duration>,
     /// The etcd cluster that keeps the registry, if any.
     pub(super) registry: Option<super::etcd::Registry>,
@@ -124,6 +125,7 @@ impl Settings {
             join: joining::config(found, &listen)?,
             mirror: groups::mirror_terms(found)?,
             mirror_bucket: found.optional(&table::MIRROR_BUCKET)?,
+            mirror_read_priority: found.one(&table::MIRROR_READ_PRIORITY)?,
             provider_ttl: found.optional(&table::PROVIDER_TTL)?,
             registry: groups::external_registry(found, &discovery)?,
             scrub: groups::scrub_pace(found)?,

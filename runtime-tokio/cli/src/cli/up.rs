@@ -265,7 +265,9 @@ impl StartConfig<'_> {
         let started = Stores::start(host).await;
         let (stores, storing) = started.map_err(|error| stores_failure(&error))?;
         let host = mirror::Host { node: node.clone(), data, seed, rooms: rooms.clone() };
-        let started = Mirror::start_with_bucket(set.mirror, bucket, host).await;
+        let started =
+            Mirror::start_with_read_priority(set.mirror, bucket, set.mirror_read_priority, host)
+                .await;
         let (mirror, mirroring) = started.map_err(|error| mirror_failure(&error))?;
         mirror.include(stores.clone());
         let noted = address::write(data, node.address());

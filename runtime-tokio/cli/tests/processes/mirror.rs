@@ -171,6 +171,38 @@ async fn reads_after_a_restart_wait_for_the_mirror_with_a_timeout() {
 }
 
 #[tokio::test]
+async fn reads_raise_the_priority_of_a_store_also_across_a_restart() {
+    let (mut owner, mut reader, mut mirror) = (TestNode::up(), TestNode::new(), TestNode::new());
+    let terms = ["--read-priority", "3"];
+    serve(&mut mirror, &terms);
+    owner.run(&["put", "colour", "green"]).ok();
+    use_mirror(&owner, &mirror);
+    let has_all = |status: &serde_json::Value| {
+        owner.run(&["mirror", "renew"]);
+        let side = owner.run(&["mirror", "list", "--json"]).ok();
+        serde_json::from_str::<serde_json::Value>(&side).unwrap()["entries"] == status["entries"]
+    };
+    owner.until("the mirror is there, to be named in a ticket", has_all).await;
+    let ticket = owner.run(&["invite", &reader.id]).ok();
+    owner.until("the mirror has all", has_all).await;
+    owner.run(&["mirror", "audit"]).ok();
+    assert_eq!(owner.terminate(), 0);
+    let status = |mirror: &TestNode| mirror.run(&["mirror", "status"]).ok();
+    assert!(!status(&mirror).contains("raised"), "writes and audits are no reads");
+
+    reader.start();
+    reader.run(&["join", ticket.trim()]).ok();
+    let raised = "reads have raised its priority from 0 to 1";
+    mirror.until("the read counts", |_| status(&mirror).contains(raised)).await;
+    assert_eq!((reader.terminate(), mirror.terminate()), (0, 0));
+    serve(&mut mirror, &terms);
+    assert!(status(&mirror).contains(raised));
+    assert_eq!(mirror.terminate(), 0);
+    serve(&mut mirror, &[]);
+    assert!(!status(&mirror).contains("raised"), "without a limit, reads do not count");
+}
+
+#[tokio::test]
 async fn a_mirror_stays_within_its_quota_whatever_is_offered() {
     let mut mirror = TestNode::new();
     let quota: u64 = 4_500_000;

@@ -174,6 +174,7 @@ impl MirrorReconciler {
             loose,
             reported_bytes,
             activity,
+            reads: 0,
             busy_at,
             is_uploading,
             _tasks,

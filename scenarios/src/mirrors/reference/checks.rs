@@ -148,6 +148,7 @@ impl MirrorChecker {
             | Body::Using(_)
             | Body::Unused(_)
             | Body::Selected { .. }
+            | Body::Demand { .. }
             | Body::Receipt(_) => Ok(()),
         }
     }

@@ -227,6 +227,9 @@ pub struct HeldDoc {
 pub struct LeaseDoc {
     pub owner: String,
     pub priority: u8,
+    /// The priority to which reads have raised the store, if they have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raised_priority: Option<u8>,
     /// The remaining time of the lease in milliseconds, or `None` if it has ended.
     pub left_ms: Option<u64>,
 }

@@ -95,6 +95,8 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     };
     out.gauge("quorate_mirror_leased_bytes", "Total size of the mirrored stores that have a lease");
     out.optional(hosting.as_ref().map(|(bytes, _)| bytes));
+    out.gauge("quorate_mirror_raised_stores", "Mirrored stores whose priority reads have raised");
+    out.optional(totals.map(|_| status.iter().filter(|it| is_raised(it)).count()));
     out.counter("quorate_mirror_collections_total", "Garbage collections that evicted a store");
     out.optional(hosting.as_ref().map(|(_, collections)| collections));
     // Every reason starts at zero, so that `increase` sees its first eviction.
@@ -111,6 +113,11 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     for (reason, gone) in evicted {
         out.sample(&[("reason", &reason)], gone.bytes);
     }
+}
+
+fn is_raised(reply: &Reply) -> bool {
+    let Reply::Mirror(MirrorAnswer::Store(store)) = reply else { return false };
+    store.leases.iter().any(|lease| lease.raised_priority.is_some())
 }
 
 /// Returns `None` if the node is not a mirror.

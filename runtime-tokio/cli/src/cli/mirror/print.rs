@@ -111,7 +111,10 @@ pub(super) fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<(
     for lease in &store.leases {
         let left =
             lease.left_ms.map_or("(expired)".to_owned(), |ms| format!("for {}", format_millis(ms)));
-        row(out, "", &format!("leased by {} {left}", short(&lease.owner)))?;
+        let raised = lease.raised_priority.map_or(String::new(), |raised| {
+            format!("; reads have raised its priority from {} to {raised}", lease.priority)
+        });
+        row(out, "", &format!("leased by {} {left}{raised}", short(&lease.owner)))?;
     }
     Ok(())
 }

@@ -145,6 +145,8 @@ settings! {
     MIRROR_LEASE: Duration = single("TIME", values::duration).default("31d").flag("lease");
     /// Grace period before eviction, during which a store's lease can still be renewed
     MIRROR_GRACE: Duration = single("TIME", values::duration).default("10m").flag("grace");
+    /// Let reads raise a store's eviction priority up to this; with 0, only its owner sets it
+    MIRROR_READ_PRIORITY: u8 = single("N", values::priority).default("0").flag("read-priority");
     /// Keep the stores in this S3-compatible bucket, which several mirrors can share, or in the
     /// folder of a `mirror backup`
     MIRROR_BUCKET: String = single("s3://BUCKET/PREFIX", values::bucket).flag("bucket");

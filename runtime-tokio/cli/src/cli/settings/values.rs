@@ -122,6 +122,10 @@ pub(super) fn voter_count(text: &str) -> Result<usize, Failure> {
     })
 }
 
+pub(super) fn priority(text: &str) -> Result<u8, Failure> {
+    text.parse().map_err(|_| Failure::usage("it must be a priority from 0 to 255"))
+}
+
 pub(super) fn node_name(name: &str) -> Result<String, Failure> {
     names::validate(name).map(|()| name.to_owned())
 }
