@@ -21,6 +21,7 @@ use crate::address::{self, Address};
 use crate::checks::Checks;
 use crate::confinement::Confinement;
 use crate::federation::ZoneSettings;
+use crate::history::Tiers;
 use crate::hooks::Hooks;
 use crate::ingress::{Http, Tcp};
 use crate::jobs::Job;
@@ -227,6 +228,9 @@ pub struct Definition {
     /// Which replies through the ingress wait until the volumes are replicated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_replies: Option<SyncReplies>,
+    /// How long the point-in-time history keeps a restore point every ten seconds, and every minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<Tiers>,
     /// Where the databases and directories are copied outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
@@ -420,6 +424,7 @@ impl Definition {
             exclude: Vec::new(),
             volume: BTreeMap::new(),
             sync_replies: None,
+            history: None,
             snapshots: None,
             max_lag: None,
             service: BTreeMap::new(),
@@ -447,12 +452,13 @@ impl Definition {
     }
 
     /// Returns whether a program started from `other` also satisfies this definition without a
-    /// restart: the two differ only in placement, dependencies, services, jobs, hooks, snapshots, zone settings,
+    /// restart: the two differ only in placement, dependencies, services, jobs, hooks, history, snapshots, zone settings,
     /// `discard_after`, update policy, `overlap`, or ingress settings other than the program's ports.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
             hooks: None,
+            history: None,
             snapshots: None,
             zones: None,
             partition_data: of

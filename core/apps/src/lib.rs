@@ -54,6 +54,7 @@ pub mod federation;
 pub mod files;
 pub mod first_start;
 pub mod health;
+pub mod history;
 pub mod holding;
 pub mod hooks;
 #[doc(hidden)]

@@ -9,6 +9,8 @@ use quorate_apps::release::Releases;
 use quorate_machine::NodeId;
 use quorate_replication::timeline::resolution_ms;
 
+const HOUR_MS: u64 = 3_600_000;
+
 /// The times of one restore, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreTimes {
@@ -18,6 +20,8 @@ pub struct RestoreTimes {
     /// Every restore point so far has all changes up to this time.
     complete_ms: u64,
     is_exact: bool,
+    /// Restore points before this time may be an hour apart.
+    hourly_until_ms: u64,
 }
 
 impl RestoreTimes {
@@ -27,7 +31,13 @@ impl RestoreTimes {
         let is_exact = releases.and_then(|all| all.node_at(requested_ms)) == Some(node);
         bug!(exact_restore_gets_a_margin => let is_exact = false);
         let (next_ms, complete_ms) = (requested_ms, requested_ms);
-        RestoreTimes { requested_ms, now_ms, next_ms, complete_ms, is_exact }
+        RestoreTimes { requested_ms, now_ms, next_ms, complete_ms, is_exact, hourly_until_ms: 0 }
+    }
+
+    /// Notes that the restore points before `until_ms` may be an hour apart.
+    #[doc(hidden)]
+    pub fn on_hourly_points(&mut self, until_ms: u64) {
+        self.hourly_until_ms = self.hourly_until_ms.max(until_ms);
     }
 
     /// Returns the time to which the next database is restored.
@@ -36,7 +46,13 @@ impl RestoreTimes {
         self.next_ms
     }
 
-    fn resolution_ms(&self) -> u64 {
+    /// Returns the maximum distance between the restore points around [`next_ms`](Self::next_ms).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resolution_ms(&self) -> u64 {
+        if self.next_ms < self.hourly_until_ms {
+            return HOUR_MS + resolution_ms(0);
+        }
         resolution_ms(self.now_ms.saturating_sub(self.next_ms))
     }
 

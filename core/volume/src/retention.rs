@@ -4,13 +4,6 @@ use crate::job::Point;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
-/// Up to each age, the time for which one point is kept. Both are in milliseconds.
-const TIERS: [(u64, u64); 4] = [
-    (5 * MINUTE_MS, 5_000),
-    (HOUR_MS, MINUTE_MS),
-    (24 * HOUR_MS, 15 * MINUTE_MS),
-    (u64::MAX, HOUR_MS),
-];
 
 /// The limits of a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,6 +13,10 @@ pub struct Retention {
     pub now_ms: u64,
     /// How far back the history reaches, in milliseconds.
     pub keep_ms: u64,
+    /// The age up to which every point is kept, in milliseconds; five minutes by default.
+    pub seconds_ms: Option<u64>,
+    /// The age up to which one point a minute is kept, in milliseconds; an hour by default.
+    pub minutes_ms: Option<u64>,
     /// A time whose state is kept exactly, such as that before a release.
     pub exact_ms: Option<u64>,
     /// The disk's free space beyond its reserve, in bytes. The history takes no more than it leaves.
@@ -38,6 +35,16 @@ pub(crate) enum Surplus {
 }
 
 impl Retention {
+    /// Returns, up to each age, the time for which one point is kept. Both are in milliseconds.
+    fn tiers(&self) -> [(u64, u64); 4] {
+        [
+            (self.seconds_ms.unwrap_or(5 * MINUTE_MS), 5_000),
+            (self.minutes_ms.unwrap_or(HOUR_MS), MINUTE_MS),
+            (24 * HOUR_MS, 15 * MINUTE_MS),
+            (u64::MAX, HOUR_MS),
+        ]
+    }
+
     pub(crate) fn surplus(&self, points: &[Point], history_bytes: u64) -> Option<Surplus> {
         let age_ms = |point: &Point| self.now_ms.saturating_sub(point.at_ms);
         // The oldest point stands for the time until the next.
@@ -49,11 +56,43 @@ impl Retention {
         // Of each period, the last point stays: it has what was written during it.
         points.array_windows().find_map(|[earlier, point, next]| {
             let (_, period_ms) =
-                TIERS.into_iter().find(|(limit_ms, _)| age_ms(next) <= *limit_ms)?;
+                self.tiers().into_iter().find(|(limit_ms, _)| age_ms(next) <= *limit_ms)?;
             let is_exact = self.exact_ms.is_some_and(|at| (point.at_ms..next.at_ms).contains(&at));
             let is_close = point.at_ms / period_ms == next.at_ms / period_ms;
             let between = Surplus::Between { earlier: earlier.number, point: point.number };
             (is_close && !is_exact).then_some(between)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    /// Thins out three hours of points, and returns how many of each hour remain, oldest first.
+    fn remaining(seconds_ms: Option<u64>, minutes_ms: Option<u64>) -> [usize; 3] {
+        let point = |number| Point { number, at_ms: number * 10_000, root: 0 };
+        let mut points: Vec<Point> = (0..3 * 360).map(point).collect();
+        let retention = Retention {
+            now_ms: 3 * HOUR_MS,
+            keep_ms: 24 * HOUR_MS,
+            seconds_ms,
+            minutes_ms,
+            ..Retention::default()
+        };
+        while let Some(Surplus::Between { point, .. }) = retention.surplus(&points, 0) {
+            points.retain(|it| it.number != point);
+        }
+        // The oldest point always stays.
+        [0, 1, 2].map(|hour| points[1..].iter().filter(|it| it.at_ms / HOUR_MS == hour).count())
+    }
+
+    #[test]
+    fn each_tier_lasts_as_long_as_its_setting() {
+        assert_eq!(remaining(None, None), [4, 4, 55 + 30]);
+        assert_eq!(remaining(Some(HOUR_MS), Some(2 * HOUR_MS)), [4, 60, 360]);
+        assert_eq!(remaining(Some(2 * HOUR_MS), None), [4, 360, 360]);
     }
 }

@@ -54,6 +54,20 @@ class MixedVersions(Case):
         run(*etcdctl, "auth", "enable")
         self.assertNotEqual(attempt(*etcdctl, "get", "key").returncode, 0)
 
+    def test_tiers_of_history_wait_for_every_member(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        old = self.old("--apps")
+        old.join(node)
+        node.run("cluster", "add", old.id)
+        definition = self.directory / "tiers.toml"
+        definition.write_text(f'name = "shop"\n{self.program()}\n{DATABASE}\nhistory.seconds = "1h"')
+        self.apply(node, self.program(), DATABASE)
+        until("the old node is known", lambda: old.id in node.run("app", "explain", "shop", "--json"))
+        self.assert_refused(node, "app", "apply", definition)
+        old.binary = BINARY
+        old.restart()
+        node.retry("app", "apply", definition)
+
     def test_an_old_member_that_cannot_read_a_definition_is_named(self) -> None:
         (node,) = self.cluster("a", "--apps")
         self.apply(node, self.program(), DATABASE, NEW_KEY)

@@ -79,6 +79,8 @@ impl Definition {
         self.check_files()?;
         self.check_volumes()?;
         self.check_databases()?;
+        let has_history = self.database.values().any(|it| it.keep.0 > 0);
+        self.history.map_or(Ok(()), |it| it.check(has_history, !self.volume.is_empty()))?;
         self.check_settings()?;
         self.update.map_or(Ok(()), |policy| policy.check(self.mode, self.instances()))?;
         self.check_services()?;

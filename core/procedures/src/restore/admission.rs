@@ -5,7 +5,6 @@ use quorate_apps::record::{App, State, View};
 use quorate_apps::replicas::better_node_for_restore;
 use quorate_apps::words::Name;
 use quorate_machine::NodeId;
-use quorate_replication::timeline::resolution_ms;
 
 use crate::Refusal;
 
@@ -34,13 +33,12 @@ pub(super) fn check_exact_state(
     name: &Name,
     me: NodeId,
     at_ms: u64,
-    now_ms: u64,
+    resolution_ms: u64,
 ) -> Result<(), Refusal> {
     let Some(releases) = view.deployments().releases.get(name) else { return Ok(()) };
     if let Some(node) = releases.node_at(at_ms).filter(|node| *node != me && view.is_up(*node)) {
         return Err(Refusal::ExactStateIsOn(node));
     }
-    let resolution_ms = resolution_ms(now_ms.saturating_sub(at_ms));
     let restored_ms = releases.restore_just_before(at_ms, me, resolution_ms);
     restored_ms.map_or(Ok(()), |at_ms| Err(Refusal::JustRestored { at_ms }))
 }

@@ -13,6 +13,9 @@ use quorate_supervisor::restore::RestoreTimes;
 use super::admission::{check_exact_state, check_sole_replica, lock_timeout_ms, token_here};
 use crate::{Error, Refusal, Registry};
 
+/// Time allowed between planning a restore and reading its restore points, in milliseconds.
+const MERGE_MARGIN_MS: u64 = 60_000;
+
 /// This node's restore points, and the file that the operator has named.
 pub trait History {
     /// Why a database cannot be restored.
@@ -27,6 +30,11 @@ pub trait History {
         at_ms: Option<u64>,
         others: Vec<NodeId>,
     ) -> Result<Option<u64>, Self::Error>;
+
+    /// Returns the time up to which the database's restore points have been merged into one an hour, or 0.
+    async fn hourly_until_ms(&self, _: &App, _database: &Name) -> Result<u64, Self::Error> {
+        Ok(0)
+    }
 }
 
 /// One database of a restore.
@@ -70,10 +78,22 @@ pub async fn plan<C: Connection, H: History>(
     let databases = select(app, requested, at_ms.is_some())?;
     // A file may be from before any release.
     let requested_ms = at_ms.unwrap_or(0);
-    check_exact_state(&view, name, me, requested_ms, now_ms)?;
-    let token = token_here(&view, app, me)?;
     let releases = view.deployments().releases.get(name);
     let mut times = RestoreTimes::new(releases, me, requested_ms, now_ms);
+    if at_ms.is_some() {
+        // The setting tells what is about to be merged, and the files what an earlier setting has merged.
+        let minutes = app.definition.history.and_then(|it| it.minutes);
+        times.on_hourly_points(
+            minutes.map_or(0, |it| (now_ms + MERGE_MARGIN_MS).saturating_sub(it.0)),
+        );
+        for database in &databases {
+            times.on_hourly_points(
+                history.hourly_until_ms(app, database).await.map_err(Error::Host)?,
+            );
+        }
+    }
+    check_exact_state(&view, name, me, requested_ms, times.resolution_ms())?;
+    let token = token_here(&view, app, me)?;
     let mut targets = Vec::new();
     for database in databases {
         let is_archive = app.definition.is_archive(database);

@@ -2,8 +2,8 @@
 //!
 //! Each change is a separate file at first. Later the changes of each minute are merged into one
 //! file, so that a busy day does not produce a million files. From then on the database can be
-//! restored to the end of each minute. Snapshots are made periodically, and files that no time
-//! within the retention period needs are removed.
+//! restored to the end of each minute. On request, old minutes are merged into hours. Snapshots are
+//! made periodically, and files that no time within the retention period needs are removed.
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -16,10 +16,11 @@ use crate::error::{Error, IoContext};
 use crate::folder::{Folder, To, now_ms};
 use crate::image::file_page;
 use crate::ltx::{Decoder, Encoder, Header};
-use crate::plan::{ChangeFile, SNAPSHOTS};
+use crate::plan::{ChangeFile, HOURS, MINUTES, SNAPSHOTS};
 use crate::sums::lock_page;
 
 const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
 /// Maximum compressed size of the changes merged into one file, in bytes. A larger change is left
 /// as it is.
 const MAX_MERGE_BYTES: u64 = 16 << 20;
@@ -72,16 +73,36 @@ impl Folder {
         exact_ms: &[u64],
     ) -> Result<(), Error> {
         let before = |age: Duration| now_ms.saturating_sub(age.as_millis() as u64);
-        self.merge_minutes(before(retention.single), exact_ms)?;
+        self.merge_periods(MINUTES, MINUTE_MS, before(retention.single), exact_ms)?;
         self.snapshot(before(retention.snapshots))?;
         self.remove(before(retention.keep))
     }
 
-    /// Merges each minute's changes into one file, for the minutes before `before_ms`.
-    fn merge_minutes(&self, before_ms: u64, exact_ms: &[u64]) -> Result<(), Error> {
-        let (mut group, mut minute, mut bytes) = (Vec::<ChangeFile>::new(), 0, 0);
+    /// Merges each hour's changes into one file, for the hours before `before_ms`. The states at
+    /// `exact_ms` are not merged with later ones.
+    #[doc(hidden)]
+    pub fn merge_hours(&self, before_ms: u64, exact_ms: &[u64]) -> Result<(), Error> {
+        self.merge_periods(HOURS, HOUR_MS, before_ms, exact_ms)
+    }
+
+    /// Returns the time of the last state that ends a merged hour, or 0.
+    #[doc(hidden)]
+    pub fn hourly_until_ms(&self) -> Result<u64, Error> {
+        let last = self.items()?.into_iter().rfind(|item| item.level == HOURS);
+        last.map_or(Ok(0), |item| Ok(item.header()?.at_ms))
+    }
+
+    /// Merges each period's changes into one file of `level`, for the periods before `before_ms`.
+    fn merge_periods(
+        &self,
+        level: u8,
+        period_ms: u64,
+        before_ms: u64,
+        exact_ms: &[u64],
+    ) -> Result<(), Error> {
+        let (mut group, mut period, mut bytes) = (Vec::<ChangeFile>::new(), 0, 0);
         let mut previous_ms = u64::MAX;
-        for item in self.items()?.into_iter().filter(|item| item.level == 0 && item.first > 1) {
+        for item in self.items()?.into_iter().filter(|item| item.level < level && item.first > 1) {
             let at_ms = item.header()?.at_ms;
             let size = fs::metadata(&item.path).doing("inspect", &item.path)?.len();
             let follows = group.last().is_none_or(|last| last.last + 1 == item.first);
@@ -89,23 +110,23 @@ impl Folder {
             let is_across = exact_ms.iter().any(|it| since_previous.contains(it));
             if !follows
                 || is_across
-                || minute != at_ms / MINUTE_MS
+                || period != at_ms / period_ms
                 || bytes + size > MAX_MERGE_BYTES
             {
-                self.merge(&std::mem::take(&mut group))?;
-                (minute, bytes) = (at_ms / MINUTE_MS, 0);
+                self.merge(level, &std::mem::take(&mut group))?;
+                (period, bytes) = (at_ms / period_ms, 0);
             }
-            if (minute + 1) * MINUTE_MS > before_ms {
+            if (period + 1) * period_ms > before_ms {
                 return Ok(());
             }
             bytes += size;
             group.push(item);
         }
-        self.merge(&group)
+        self.merge(level, &group)
     }
 
     /// Merges consecutive changes into one file.
-    fn merge(&self, items: &[ChangeFile]) -> Result<(), Error> {
+    fn merge(&self, level: u8, items: &[ChangeFile]) -> Result<(), Error> {
         let [first, _, ..] = items else { return Ok(()) };
         let (mut pages, mut data, mut last) = (BTreeMap::new(), Vec::new(), None);
         for item in items {
@@ -125,7 +146,7 @@ impl Folder {
         }
         let Some(last) = last else { return Ok(()) };
         let header = Header { first: first.first, ..last };
-        self.write(1, &header, |out| {
+        self.write(level, &header, |out| {
             let mut encoder = Encoder::new(out, header)?;
             pages.iter().try_for_each(|(number, data)| encoder.page(*number, data))?;
             encoder.finish()

@@ -40,7 +40,7 @@ pub(crate) fn now_ms() -> u64 {
 impl Folder {
     /// Opens a folder, creating it if necessary.
     pub fn open(path: &Path) -> Result<Folder, Error> {
-        for level in [0, 1, SNAPSHOTS] {
+        for level in [0, plan::MINUTES, plan::HOURS, SNAPSHOTS] {
             let level = plan::level(path, level);
             fs::create_private_dir_all(&level).doing("create", &level)?;
             // Remove the temporary files of unfinished writes.

@@ -11,6 +11,9 @@ use crate::ltx::{Decoder, Header};
 
 /// The level of snapshots. Single changes are at level zero, and compacted ones in between.
 pub(crate) const SNAPSHOTS: u8 = 9;
+/// The levels of the files with the changes of one minute, and of one hour.
+pub(crate) const MINUTES: u8 = 1;
+pub(crate) const HOURS: u8 = 2;
 
 /// A change file in a folder, as described by its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -276,6 +276,7 @@ impl Runner {
             self.steps.serving.reconcile(view, &self.node_context.node, &self.steps.provisions);
             self.steps.tokens.retain_users(|app| view.app(app).is_some());
             self.databases.abandon_leftovers(view);
+            self.databases.follow_tiers(view);
             let reports = self.local.reports.borrow();
             let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
             let standbys = standbys.filter_map(|(name, _)| Some(&view.app(name)?.definition));

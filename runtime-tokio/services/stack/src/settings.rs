@@ -13,10 +13,11 @@ use crate::error::Error;
 use crate::model::unescaped;
 
 /// The keys of `x-quorate` that are keys of a definition.
-const OF_DEFINITION: [&str; 11] = [
+const OF_DEFINITION: [&str; 12] = [
     "address",
     "after",
     "check",
+    "history",
     "place",
     "size",
     "snapshots",

@@ -9,6 +9,7 @@ use super::Mark;
 use super::generators::node;
 
 const NOW_MS: u64 = 100_000;
+const HOUR_MS: u64 = 3_600_000;
 
 pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     // Each write stores a file and a row that refers to it. One of them is the release's.
@@ -39,5 +40,34 @@ pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     ensure(rows >= expected, promise, format!("{expected} rows"), rows)?;
     times.undo_releases(&mut releases, 1);
     let is_skipped = releases.is_done("2") && rows < count(released_ms);
-    ensure(!is_skipped, "a release that a restore undoes runs again", "it runs", "it is skipped")
+    ensure(!is_skipped, "a release that a restore undoes runs again", "it runs", "it is skipped")?;
+    check_hourly(rng)
+}
+
+/// The older restore points have been merged into one an hour, though not equally far for each database.
+fn check_hourly(rng: &mut Rng) -> Result<(), String> {
+    let now_ms = 6 * HOUR_MS;
+    let writes: Vec<u64> = (0..=rng.below(60)).map(|_| 1 + rng.below(now_ms)).collect();
+    let requested_ms = rng.below(now_ms);
+    let mut times = RestoreTimes::new(None, node(0), requested_ms, now_ms);
+    let merged_until = [(); 2].map(|()| rng.below(6) * HOUR_MS);
+    merged_until.into_iter().for_each(|until_ms| times.on_hourly_points(until_ms));
+    let count = |until_ms: u64| writes.iter().filter(|it| **it <= until_ms).count();
+    let [files, rows] = [true, false].map(|is_archive| {
+        let until_ms = merged_until[usize::from(is_archive)];
+        let delay_ms = rng.below(CHECK_INTERVAL_MS);
+        let recorded = writes.iter().map(|it| it + delay_ms);
+        let is_merged = |at_ms: u64| {
+            at_ms < until_ms
+                && recorded.clone().any(|it| it > at_ms && it / HOUR_MS == at_ms / HOUR_MS)
+        };
+        let points = recorded.clone().filter(|it| !is_merged(*it)).chain([0]);
+        let point = |at_ms: u64| points.clone().filter(|it| *it <= at_ms).max();
+        let point_ms = point(times.next_ms()).expect("the history begins at 0");
+        times.on_points(is_archive, point_ms, point(times.recorded_by_ms()));
+        count(point_ms)
+    });
+    ensure(rows <= files, "no row from an hourly point refers to a missing file", files, rows)?;
+    let expected = count(requested_ms.saturating_sub(2 * HOUR_MS + 3 * CHECK_INTERVAL_MS));
+    ensure(rows >= expected, "a restore goes back at most two points further", expected, rows)
 }

@@ -63,6 +63,15 @@ impl History for LocalHistory<'_> {
         let others: Vec<String> = others.iter().map(|node| self.names.node(*node)).collect();
         restore_point(&app.definition.name, &replica, &source, &others).await
     }
+
+    async fn hourly_until_ms(&self, app: &App, database: &Name) -> Result<u64, Failure> {
+        // A node that runs no applications has no history.
+        let Ok(replica) = self.apps.replica(app, database) else { return Ok(0) };
+        let found = replica.hourly_until_ms().await;
+        found.map_err(|why| {
+            Failure::failed(format!("cannot read the history of `{database}`: {why}"))
+        })
+    }
 }
 
 impl Apps<'_> {

@@ -30,6 +30,30 @@ fn the_state_before_a_release_is_not_merged_away() {
 }
 
 #[test]
+fn old_minutes_are_merged_into_hours() {
+    const HOUR_MS: u64 = 60 * MINUTE_MS;
+    let (fixture, mut program) = Fixture::with_program();
+    program.write(1, 1);
+    let mut capture = Capture::open(&fixture.database, &fixture.folder).unwrap();
+    // Six rows in each of three hours.
+    let begin = now_ms() / HOUR_MS * HOUR_MS + HOUR_MS;
+    let at = |row: u64| begin + (row - 2) * 10 * MINUTE_MS;
+    for row in 2..=19 {
+        program.write(row, 1);
+        let change = capture.poll(Reach::Committed).unwrap().expect("a commit");
+        fixture.folder.add_at(&change, at(row)).unwrap();
+    }
+    assert_eq!(fixture.folder.hourly_until_ms().unwrap(), 0);
+    fixture.folder.merge_hours(begin + 2 * HOUR_MS + 30 * MINUTE_MS, &[at(10)]).unwrap();
+    let states: Vec<u64> = fixture.folder.states().unwrap().iter().map(|it| it.0).collect();
+    assert_eq!(states, [1, 7, 10, 13, 14, 15, 16, 17, 18, 19]);
+    assert_eq!(fixture.folder.hourly_until_ms().unwrap(), at(13));
+    for (requested, restored) in [(9, "7 "), (10, "10 "), (12, "10 "), (15, "15 ")] {
+        assert!(fixture.restored(To::Moment(at(requested))).starts_with(restored), "{requested}");
+    }
+}
+
+#[test]
 fn any_moment_within_the_retention_can_be_restored() {
     let (fixture, mut program) = Fixture::with_program();
     program.write(1, 1);

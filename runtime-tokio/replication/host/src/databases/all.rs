@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::history::Tiers;
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::sorted::SortedMap;
@@ -30,6 +31,8 @@ pub(super) struct Context {
     pub(super) snapshot: (Option<u64>, String),
     /// On the primary: the definition with which the volumes are mounted.
     pub(super) definition: Option<Arc<Definition>>,
+    /// The tiers of the history, which change without a restart.
+    pub(super) tiers: Tiers,
 }
 
 /// All database replicas that are open on this node.
@@ -93,8 +96,9 @@ impl Databases {
             .filter_map(|name| DatabaseSpec::of(&self.node_context, definition, name));
         let open = |spec| {
             let keys = Some(self.keys.clone());
-            let database =
-                Database::open(self.node_context.clone(), spec, Context::default(), keys);
+            let context =
+                Context { tiers: definition.history.unwrap_or_default(), ..Context::default() };
+            let database = Database::open(self.node_context.clone(), spec, context, keys);
             let (mut status, changes, app) =
                 (database.status.clone(), self.changes.clone(), app.clone());
             task::spawn(async move {
@@ -104,6 +108,19 @@ impl Databases {
         };
         self.all.insert(app.clone(), specs.map(open).collect());
         self.published.send_modify(|all| drop(all.insert(app.clone(), self.of(app))));
+    }
+
+    /// Gives each open replica the tiers of its application's latest definition.
+    pub fn follow_tiers(&self, view: &View) {
+        for (name, databases) in &self.all {
+            let Some(app) = view.app(name) else { continue };
+            let tiers = app.definition.history.unwrap_or_default();
+            for (database, _) in databases {
+                database
+                    .context
+                    .send_if_modified(|it| std::mem::replace(&mut it.tiers, tiers) != tiers);
+            }
+        }
     }
 
     /// Ends the repairs for removed applications, and those of replicas that will not be opened again.

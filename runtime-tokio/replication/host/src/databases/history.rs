@@ -252,12 +252,21 @@ impl BackgroundTasks<'_> {
         let Some(now) = past.take() else { return };
         let keep = self.spec.retention;
         let day = Duration::from_secs(24 * 3_600);
-        let retention = Retention { keep, snapshots: keep.min(day), ..Retention::default() };
+        let tiers = self.context.borrow().tiers;
+        let single =
+            tiers.seconds.map_or(Retention::default().single, |it| Duration::from_millis(it.0));
+        let retention = Retention { single, snapshots: keep.min(day), keep };
         let tidied = spawn_blocking(move || {
             // The next check reports a timeline that cannot be read.
             let Ok(timeline) = timeline(now.folder().path(), 0) else { return (Ok(()), now) };
             let exact_ms = [timeline.exact_times_ms(), &[release_ms]].concat();
-            (now.folder().tidy_around_all(&retention, wall().0, &exact_ms), now)
+            let now_ms = wall().0;
+            let tidied =
+                now.folder().tidy_around_all(&retention, now_ms, &exact_ms).and_then(|()| {
+                    let Some(minutes) = tiers.minutes else { return Ok(()) };
+                    now.folder().merge_hours(now_ms.saturating_sub(minutes.0), &exact_ms)
+                });
+            (tidied, now)
         })
         .await;
         if let Ok((done, now)) = tidied {

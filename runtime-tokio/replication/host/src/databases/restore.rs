@@ -76,6 +76,13 @@ impl Database {
         found.map_err(RestoreError::Earlier)
     }
 
+    /// Returns the time up to which a database's restore points have been merged into one an hour, or 0.
+    #[doc(hidden)]
+    pub async fn hourly_until_ms(&self) -> Result<u64> {
+        let folder = Folder::beside_its_writer(&self.spec.history_dir);
+        blocking(move || Ok(folder.hourly_until_ms()?)).await
+    }
+
     /// Returns the closest times before and after `at_ms` to which this node can restore.
     pub async fn kept_around(&self, at_ms: u64) -> (Option<u64>, Option<u64>) {
         let path = self.spec.history_dir.clone();

@@ -68,6 +68,9 @@ impl OpenVolume {
         let mut retention = Retention::default();
         retention.now_ms = wall().0;
         retention.keep_ms = self.spec.retention.as_millis() as u64;
+        let tiers = self.context.borrow().tiers;
+        retention.seconds_ms = tiers.seconds.map(|it| it.0);
+        retention.minutes_ms = tiers.minutes.map(|it| it.0);
         retention.exact_ms = releases.and_then(|all| all.latest_ms());
         let (has_more, bytes) = self
             .call_store(move |store, files| {
