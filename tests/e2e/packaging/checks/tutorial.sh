@@ -4,7 +4,7 @@
 release 1.0.0 "$binary" --only archive installer deb rpm
 serve
 
-# follow N BINARY: an ordinary user follows the first tutorial on a host that cannot see the checkout.
+# follow N BINARY: an ordinary user follows the web tutorial on a host that cannot see the checkout.
 follow() {
     local page=docs/guides/web-tutorial.md
     on "$1" cmp "$2" - <"$binary"
@@ -17,7 +17,7 @@ follow() {
         python3 tests/e2e/guides/run_guides.py "$2" $page
 }
 
-step "the first tutorial works from the archive"
+step "the web tutorial works from the archive"
 boot 1
 quietly on 1 sh -c "curl -fsSL $url/install.sh | sh"
 follow 1 /usr/local/bin/quorate
