@@ -36,6 +36,9 @@ service:
   port: 4480
   annotations: {}
 
+# How long a deleted pod keeps serving, so that the Service and load balancers drop it first. Needs Kubernetes 1.30.
+shutdownDelaySeconds: 5
+
 clusterDomain: cluster.local
 
 # `required` never puts two pods on one machine. `preferred` does if there are too few. `affinity` replaces both.

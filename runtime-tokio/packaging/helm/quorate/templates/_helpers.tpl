@@ -21,3 +21,24 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- printf "%s = %s\n" $name (toJson $value) }}
 {{- end }}
 {{- end }}
+
+{{/*
+Deleting the pods of voters can cost the quorum. A removed voter is not ready, and the label tells it from one that is down.
+The label is deleted with its pod. `kubectl scale` works too, but Helm 4 then refuses the next change of replicas.
+*/}}
+{{- define "quorate.checkShrink" -}}
+{{- $name := include "quorate.name" . }}
+{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- range untilStep (int .Values.replicas) $current 1 }}
+{{- $last := printf "%s-%d" $name . }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace $last }}
+{{- if ne (dig "metadata" "labels" "quorate-removed" "" $pod) "true" }}
+{{- fail (printf "replicas cannot be lowered until you have run `quorate cluster remove %s` on %s-0, and `kubectl label pod %s quorate-removed=true`" $last $name $last) }}
+{{- end }}
+{{- range dig "status" "conditions" list $pod }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail (printf "replicas cannot be lowered while %s is ready: run `quorate cluster remove %s` on %s-0, and wait a few seconds" $last $last $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

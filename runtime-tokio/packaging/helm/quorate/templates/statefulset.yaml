@@ -1,7 +1,7 @@
 {{- $name := include "quorate.name" . }}
-{{- if gt (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int) (int .Values.replicas) }}
-{{- fail "replicas cannot be lowered until you have run `quorate cluster remove` for the last pods, and `kubectl scale`" }}
-{{- end }}
+{{- include "quorate.checkShrink" . }}
+{{- /* `--reuse-values` hides the defaults that an earlier chart did not have. */}}
+{{- $delay := hasKey .Values "shutdownDelaySeconds" | ternary .Values.shutdownDelaySeconds 5 | int }}
 {{- $domain := printf "%s-peers.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $hosts := list }}
 {{- range until (int .Values.replicas) }}
@@ -31,6 +31,7 @@ spec:
       automountServiceAccountToken: false
       # A Service named quorate would set QUORATE_* variables.
       enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ add 30 $delay }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -92,6 +93,12 @@ spec:
             httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 5
+          {{- if and $delay (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+          # The Service still sends requests to a pod that has just been deleted. The image has no `sleep` for older versions.
+          lifecycle:
+            preStop:
+              sleep: {seconds: {{ $delay }}}
+          {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
           volumeMounts:
