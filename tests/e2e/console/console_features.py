@@ -189,7 +189,9 @@ def traffic_and_the_access_log(site: Site, _: Console, inspector: Inspector) -> 
     def status_of(method: str, path: str) -> int:
         with closing(HTTPConnection(ingress, timeout=TIMEOUT_S)) as connection:
             connection.request(method, path, headers={"Host": "site.test", "User-Agent": MARKUP})
-            return connection.getresponse().status
+            response = connection.getresponse()
+            response.read()
+            return response.status
 
     (site.home / "empty").mkdir()
     with Node(site.ada.binary, site.home / "front", *flags).start() as node:
@@ -228,6 +230,9 @@ def traffic_and_the_access_log(site: Site, _: Console, inspector: Inspector) -> 
             console.main.get_by_role("searchbox").fill("")
             console.main.get_by_label("Log", exact=True).select_option(label="Output")
             expect(console.main.get_by_role("region", name="Output")).to_contain_text('"GET /live HTTP/1.1"')
+            node.run("app", "apply", "-", input=definition.replace(" }", ", access_log = false }"))
+            console.main.get_by_label("Log", exact=True).select_option(label="Access log")
+            expect(console.main.locator(".notice.bad")).to_contain_text("access_log")
 
 
 def faults(site: Site, console: Console, inspector: Inspector) -> None:

@@ -75,6 +75,6 @@ function curves({ samples, tone }, point, isFilled) {
     // The last segment has no length, so a single sample is a dot.
     const line = `M${run.map(point).join('L')}h0`;
     const area = svg`<path class="area" d="${line}V${EXTENT}L${point({ ...run[0], value: 0 })}Z"></path>`;
-    return svg`<g class=${tone ?? nothing}>${isFilled ? area : nothing}<path class="line" d=${line}></path></g>`;
+    return svg`<g class=${tone ?? nothing}>${isFilled ? area : nothing}<path class="line ${run.length === 1 ? 'dot' : ''}" d=${line}></path></g>`;
   });
 }

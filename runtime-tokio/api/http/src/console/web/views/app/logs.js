@@ -129,7 +129,8 @@ async function follow(path, add, state, signal) {
         redraw();
       }
     } catch (error) {
-      if (!wanted.aborted) state.error = /** @type {Error} */ (error);
+      // Without a line there is nothing to show as outdated.
+      if (!wanted.aborted) Object.assign(state, { data: state.data?.length ? state.data : undefined, error });
       redraw();
     }
     hiding.abort();
@@ -176,6 +177,6 @@ function withRequest(before, entry) {
     user_agent,
   ];
   const text = clipped(display(parts.filter(Boolean).join('  ')), MAX_LINE_CHARS);
-  const tone = status >= 500 || error ? 'bad' : status >= 400 || grpc_status ? 'warn' : undefined;
+  const tone = status >= 500 ? 'bad' : status >= 400 || grpc_status || error ? 'warn' : undefined;
   return [...kept, { node, text, atMs: time_ms, tone }];
 }
