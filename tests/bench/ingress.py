@@ -7,7 +7,8 @@ nginx runs as an application, and returns a constant body. h2load sends HTTP/1.1
 measures encryption and not handshakes. Added latency is the median with one connection, less that of plain HTTP
 straight to nginx. The systems take turns, and each figure is the median of its rounds.
 
-Every proxy may use all cores, keeps its connections to nginx open, adds X-Forwarded-For, and logs no request.
+Every proxy may use all cores, keeps its connections to nginx open, and adds X-Forwarded-For. Only Quorate writes an
+access log, as it does by default.
 """
 
 import argparse

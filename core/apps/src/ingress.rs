@@ -13,7 +13,12 @@ use crate::words::{Name, Span, Wrong, as_text};
 
 pub mod certificate;
 pub mod origin;
+pub mod path;
 
+use path::PathPrefix;
+
+/// The feature of a node that can read the keys of `http` for paths, redirects and the access log.
+pub const FEATURE: &str = "ingress-routes";
 /// The default `hold`, in milliseconds. It covers a failover with the default `ttl`.
 pub const HOLD_MS: u64 = 30_000;
 /// The default `drain`, in milliseconds.
@@ -78,14 +83,32 @@ impl FromStr for HostName {
 #[serde(expecting = "a table, as in { port = 8080, host = \"shop.example.com\" }")]
 #[non_exhaustive]
 pub struct Http {
-    /// The port on which the program speaks HTTP/1.1. Loopback is enough.
+    /// The port on which the program speaks HTTP/1.1, or gRPC. Loopback is enough.
     pub port: u16,
     /// The host names.
     #[serde(deserialize_with = "one_or_more")]
     pub host: Vec<HostName>,
+    /// The paths that it serves under those names. By default it serves all that no other application has.
+    #[serde(default, deserialize_with = "one_or_more", skip_serializing_if = "Vec::is_empty")]
+    pub path: Vec<PathPrefix>,
+    /// Whether the program receives only what follows `path`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub strip_path: bool,
+    /// The paths that go to another port of the program, or to another service of a stack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<PathRoute>,
+    /// The host names that are redirected to the first name in `host`.
+    #[serde(default, deserialize_with = "one_or_more", skip_serializing_if = "Vec::is_empty")]
+    pub redirect_from: Vec<HostName>,
     /// Whether it is served over HTTPS, to which plain requests are then redirected.
     #[serde(default = "yes")]
     pub https: bool,
+    /// Whether plain requests are served beside HTTPS, and not redirected.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub allow_http: bool,
+    /// Whether each ingress keeps a log of its requests.
+    #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
+    pub access_log: bool,
     /// The secret that has the certificate chain and its key in PEM. Without it, ACME is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<SecretName>,
@@ -95,6 +118,75 @@ pub struct Http {
     /// How long the requests in progress delay a stop of the program.
     #[serde(default = "drain")]
     pub drain: Span,
+}
+
+impl Http {
+    /// Returns the names in `host`, and then those that are redirected. Each needs a certificate.
+    pub fn names(&self) -> impl Iterator<Item = &HostName> {
+        self.host.iter().chain(&self.redirect_from)
+    }
+
+    /// Returns the key of a setting that needs the [`FEATURE`], if one is used.
+    pub(crate) fn new_setting(&self) -> Option<&'static str> {
+        let used = [
+            ("http.path", !self.path.is_empty() || self.strip_path),
+            ("http.routes", !self.routes.is_empty()),
+            ("http.redirect_from", !self.redirect_from.is_empty()),
+            ("http.allow_http", self.allow_http),
+            ("http.access_log", !self.access_log),
+        ];
+        used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
+    }
+
+    /// Returns each path that it serves, with its destination and whether the path is stripped.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = (PathPrefix, Destination, bool)> {
+        let everything = self.path.is_empty().then(PathPrefix::default);
+        let own = self.path.iter().cloned().chain(everything);
+        let routes =
+            self.routes.iter().map(|it| (it.path.clone(), it.destination(), it.strip_path));
+        own.map(|path| (path, Destination::Http, self.strip_path)).chain(routes)
+    }
+}
+
+/// A path that goes to another port than `http.port`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, expecting = "a table, as in { path = \"/api\", port = 4000 }")]
+#[non_exhaustive]
+pub struct PathRoute {
+    /// The path, which covers everything below it.
+    pub path: PathPrefix,
+    /// The port on which the program or the service listens.
+    pub port: u16,
+    /// The service of a stack. By default that is the web service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// Whether the program receives only what follows `path`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub strip_path: bool,
+}
+
+impl PathRoute {
+    pub(crate) fn destination(&self) -> Destination {
+        Destination::Route { service: self.service.clone(), port: self.port }
+    }
+}
+
+/// One of an instance's ports to which the ingress connects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Destination {
+    /// That of `http.port`.
+    Http,
+    /// That of the entry in `tcp` which has this `listen`.
+    Tcp(u16),
+    /// That of an entry in `http.routes`.
+    Route {
+        /// The entry's service.
+        service: Option<String>,
+        /// The entry's port.
+        port: u16,
+    },
 }
 
 /// A TCP port that the ingress forwards.
@@ -122,9 +214,13 @@ fn drain() -> Span {
     Span(DRAIN_MS)
 }
 
-fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HostName>, D::Error> {
+fn one_or_more<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromStr<Err = Wrong>,
+{
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a host name, or a list of them")]
+    #[serde(untagged, expecting = "expected a string, or a list of strings")]
     enum Names {
         One(String),
         More(Vec<String>),

@@ -6,17 +6,20 @@
 
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
 use crate::definition::{Definition, MAX_LISTED};
-use crate::ingress::{HostName, Http, Tcp};
+use crate::ingress::certificate::Certificate;
+use crate::ingress::path::PathPrefix;
+use crate::ingress::{Destination, HostName, Http, Tcp};
 use crate::record::{AWAITING_TRAFFIC, FAILED_CHECK, Report, State, View};
 use crate::update::withheld_builds;
 use crate::words::{Name, Ready, Wrong};
 
+pub mod table;
 #[cfg(test)]
 mod tests;
 
@@ -43,7 +46,31 @@ impl Definition {
     /// Returns the program's ports to which the ingress forwards.
     #[must_use]
     pub fn program_ports(&self) -> BTreeSet<u16> {
-        self.http.iter().map(|http| http.port).chain(self.tcp.iter().map(|tcp| tcp.port)).collect()
+        self.destinations().filter_map(|it| Some(self.locate(&it)?.1)).collect()
+    }
+
+    /// Returns everything to which the ingress connects.
+    pub fn destinations(&self) -> impl Iterator<Item = Destination> {
+        let routes = self.http.iter().flat_map(|http| &http.routes).map(|it| it.destination());
+        let tcp = self.tcp.iter().map(|tcp| Destination::Tcp(tcp.listen));
+        self.http.iter().map(|_| Destination::Http).chain(routes).chain(tcp)
+    }
+
+    /// Returns a destination's service, if this is a stack, and its port. Returns `None` if it is not in
+    /// this definition, so that an ingress reaches no other port.
+    #[must_use]
+    pub fn locate(&self, destination: &Destination) -> Option<(Option<&String>, u16)> {
+        let service = |listen| self.stack.as_ref().and_then(|it| it.forwarded_service(listen));
+        let listen = match destination {
+            Destination::Http => None,
+            Destination::Tcp(listen) => Some(*listen),
+            Destination::Route { .. } => {
+                let routes = &self.http.as_ref()?.routes;
+                let route = routes.iter().find(|it| it.destination() == *destination)?;
+                return Some((route.service.as_ref().or(service(None)), route.port));
+            }
+        };
+        Some((service(listen), self.forwarded_port(listen)?))
     }
 
     /// Returns those of them that are on the machine. A stack's are inside its containers.
@@ -74,8 +101,13 @@ impl Definition {
         }
         http.hold.check("http.hold", 0..=MAX_WAIT_MS)?;
         http.drain.check("http.drain", 0..=MAX_WAIT_MS)?;
-        let has_wildcard = http.host.iter().any(|host| host.as_str().starts_with('*'));
+        self.check_paths(http)?;
+        check_redirects(http)?;
+        let has_wildcard = http.names().any(|host| host.as_str().starts_with('*'));
         match (http.https, &http.certificate) {
+            (false, _) if http.allow_http => {
+                wrong("`http.allow_http` has no use with `https = false`")
+            }
             (false, Some(_)) => wrong("`http.certificate` has no use with `https = false`"),
             (true, None) if has_wildcard => wrong(
                 "`http.host`: a name with `*` needs your own `certificate`, or `https = false`",
@@ -83,6 +115,39 @@ impl Definition {
             _ => Ok(()),
         }
     }
+
+    fn check_paths(&self, http: &Http) -> Result<(), Wrong> {
+        if http.path.len().max(http.routes.len()) > MAX_LISTED {
+            let why =
+                format!("`http.path` and `http.routes` can have at most {MAX_LISTED} entries");
+            return Err(Wrong(why));
+        }
+        if http.strip_path && http.path.is_empty() {
+            return Err(Wrong("`http.strip_path` needs a `path`, as in \"/blog\"".into()));
+        }
+        let mut seen = BTreeSet::new();
+        if let Some((path, ..)) = http.paths().find(|(path, ..)| !seen.insert(path.clone())) {
+            return Err(Wrong(format!("`http`: the path {path} has two destinations: remove one")));
+        }
+        for service in http.routes.iter().filter_map(|it| it.service.as_deref()) {
+            let why = "`http.routes`: only a Compose project has a `service`: remove it";
+            self.stack.as_ref().ok_or_else(|| Wrong(why.into()))?.service(Some(service))?;
+        }
+        Ok(())
+    }
+}
+
+fn check_redirects(http: &Http) -> Result<(), Wrong> {
+    let why = if http.redirect_from.len() > MAX_LISTED {
+        format!("it can have at most {MAX_LISTED} names")
+    } else if let Some(host) = http.redirect_from.iter().find(|it| http.host.contains(it)) {
+        format!("{host} is also in `host`: remove it from one of them")
+    } else if !http.redirect_from.is_empty() && http.host[0].as_str().starts_with('*') {
+        "it leads to the first name in `host`, which cannot have a `*`".into()
+    } else {
+        return Ok(());
+    };
+    Err(Wrong(format!("`http.redirect_from`: {why}")))
 }
 
 /// Returns the host names at which an application is served, each with its settings.
@@ -112,23 +177,57 @@ pub fn former_hosts<'a>(view: &'a View, name: &Name) -> Vec<(&'a Http, &'a HostN
 #[must_use]
 pub fn plain_hosts<'a>(view: &'a View, name: &Name) -> Vec<&'a HostName> {
     let previous = view.update(name).into_iter().flat_map(|update| hosts(&update.previous));
-    let plain = previous.filter(|(http, host)| !http.https && !is_certified(view, name, host));
+    let wants_https =
+        view.app(name).and_then(|it| it.definition.http.as_ref()).is_some_and(|it| it.https);
+    let plain = previous
+        .filter(|(http, host)| wants_https && !http.https && !is_certified(view, name, host));
     plain.map(|(_, host)| host).collect()
 }
 
+/// Returns the application whose record and settings are those of the certificate for a host name of
+/// `name`. Applications that share a name share its certificate, and one's own comes before ACME.
+#[must_use]
+pub fn certificate_owner<'a>(view: &'a View, name: &'a Name, host: &HostName) -> &'a Name {
+    let rank = |definition: &Definition| {
+        let (http, _) = hosts(definition).find(|(http, own)| http.https && *own == host)?;
+        // The owner stays the same when another application joins, because it may have an order in progress.
+        let key = (definition.name.clone(), host.clone());
+        Some((http.certificate.is_none(), !view.deployments().certificates.contains_key(&key)))
+    };
+    let sharing = view.apps().filter_map(|(name, app)| Some((rank(&app.definition)?, name)));
+    sharing.min().map_or(name, |(_, owner)| owner)
+}
+
+/// Returns the record of the certificate for a host name of `name`.
+#[must_use]
+pub fn certificate<'a>(view: &'a View, name: &Name, host: &HostName) -> Option<&'a Certificate> {
+    let owner = certificate_owner(view, name, host);
+    view.deployments().certificates.get(&(owner.clone(), host.clone()))
+}
+
 fn is_certified(view: &View, name: &Name, host: &HostName) -> bool {
-    let record = view.deployments().certificates.get(&(name.clone(), host.clone()));
-    record.is_some_and(|it| it.validity_ms.is_some() || it.secret.is_some())
+    certificate(view, name, host).is_some_and(|it| it.validity_ms.is_some() || it.secret.is_some())
 }
 
 fn hosts(of: &Definition) -> impl Iterator<Item = (&Http, &HostName)> {
-    of.http.iter().flat_map(|http| http.host.iter().map(move |host| (http, host)))
+    of.http.iter().flat_map(|http| http.names().map(move |host| (http, host)))
+}
+
+/// Returns a host name under which both serve the same path. Different paths may overlap, because the
+/// longer one wins.
+fn shared_address<'a>(
+    one: &Definition,
+    other: &'a Definition,
+) -> Option<(&'a HostName, PathPrefix)> {
+    let (one, other) = one.http.as_ref().zip(other.http.as_ref())?;
+    let host = other.names().find(|host| one.names().any(|own| own == *host))?;
+    let (path, ..) = other.paths().find(|(path, ..)| one.paths().any(|(own, ..)| own == *path))?;
+    Some((host, path))
 }
 
 /// Checks that no other application has one of the host names or ports of `definition`. A version
 /// that is on trial may be rolled back, so the names of its predecessor stay taken.
 pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), Wrong> {
-    let own_hosts: Vec<&HostName> = hosts(definition).map(|(_, host)| host).collect();
     let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
     let mut taken = ingresses.flat_map(|it| [it.http, it.https]).flatten();
     if let Some(port) = taken.find(|port| definition.host_ports().contains(port)) {
@@ -139,9 +238,11 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
     for (name, app) in view.apps().filter(|(name, _)| **name != definition.name) {
         let previous = crate::update::Trial::of(view, name).map(|trial| &trial.update.previous);
         for other in [&app.definition].into_iter().chain(previous) {
-            if let Some((_, host)) = hosts(other).find(|(_, host)| own_hosts.contains(host)) {
+            if let Some((host, path)) = shared_address(definition, other) {
                 return Err(Wrong(format!(
-                    "`{name}` already has the host name {host}: remove it there first"
+                    "`{name}` already has the host name {host}{}: remove it there first, or give one \
+                     of them another `http.path`",
+                    path.as_str()
                 )));
             }
             let is_taken = |tcp: &&Tcp| other.forwarded_port(Some(tcp.listen)).is_some();

@@ -7,6 +7,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use crate::address::Ip;
 use crate::event::{Pattern, Subject};
 use crate::ingress::HostName;
+use crate::ingress::path::PathPrefix;
 use crate::jobs::Schedule;
 use crate::process::{Cpu, Memory, StopSignal};
 use crate::secrets::SecretName;
@@ -77,6 +78,11 @@ strings! {
         "pattern": r"^(\*\.)?([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\.)*[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\.?$",
         "maxLength": 253,
         "examples": ["notes.example.com"]
+    }
+    PathPrefix {
+        "pattern": r"^(/|(/\.?[A-Za-z0-9_~@:+-][A-Za-z0-9._~@:+-]*)+/?)$",
+        "maxLength": 256,
+        "examples": ["/api"]
     }
     Schedule { "examples": ["30 3 * * *"] }
     SecretName { "pattern": "^[A-Za-z_][A-Za-z0-9_]*$", "maxLength": 128 }

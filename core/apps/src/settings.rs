@@ -213,6 +213,9 @@ impl Definition {
         self.check_feature(view, unreachable, crate::history::FEATURE, |it| {
             it.history.and(Some("history"))
         })?;
+        self.check_feature(view, unreachable, crate::ingress::FEATURE, |it| {
+            it.http.as_ref()?.new_setting()
+        })?;
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
         self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_key)?;
         self.check_feature(view, unreachable, COMMANDS, Definition::command_setting)?;

@@ -5,10 +5,10 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_apps::ingress::HostName;
-use quorate_apps::ingress::certificate::{Certificate, is_current};
+use quorate_apps::ingress::certificate::{Certificate, RenewalInformation, is_current};
 use quorate_apps::record::View;
 use quorate_apps::record::deployment::{certificate_key, common_directory};
-use quorate_apps::routing::served_hosts;
+use quorate_apps::routing::{certificate_owner, served_hosts};
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_machine::{NodeId, Time};
 
@@ -66,14 +66,20 @@ pub trait Authority {
     async fn absent_nodes(&self) -> Result<Vec<NodeId>, ClusterError>;
     /// Orders a certificate, and stores it in its secret. Gives up before the claim expires.
     async fn order(&self, wanted: &Wanted) -> Result<Validity, OrderFailure>;
+    /// Asks when to renew the certificate. Returns `None` if the authority does not say.
+    async fn renewal_information(&self, wanted: &Wanted) -> Option<RenewalInformation>;
 }
 
 /// Returns the host names that need a certificate.
 #[must_use]
 pub fn wanted(view: &View) -> Vec<Wanted> {
-    let mut all = Vec::new();
+    let mut all = Vec::<Wanted>::new();
     for (app, _) in view.apps() {
         for (http, host) in served_hosts(view, app).into_iter().filter(|(http, _)| http.https) {
+            // Applications that share a name must not each order its certificate.
+            if certificate_owner(view, app, host) != app || all.iter().any(|it| it.host == *host) {
+                continue;
+            }
             let record = view.deployments().certificates.get(&(app.clone(), host.clone()));
             let own = http.certificate.as_ref().map(ToString::to_string);
             all.push(Wanted {
@@ -117,6 +123,7 @@ pub async fn reconcile<C: Connection>(
     if is_due {
         record.claim(me, now_ms);
     }
+    let inquires = !wanted.is_own && record.claim_inquiry(now_ms);
     if record == wanted.record {
         return Ok(());
     }
@@ -125,7 +132,32 @@ pub async fn reconcile<C: Connection>(
         |stored: &mut Certificate| (*stored == wanted.record).then(|| stored.clone_from(&record));
     let is_stored = registry.update(&wanted.key, replace).await?.is_some();
     bug!(order_is_not_claimed => let is_stored = true);
-    if is_stored && is_due { order(registry, authority, wanted).await } else { Ok(()) }
+    if is_stored && is_due {
+        order(registry, authority, wanted).await?;
+    } else if is_stored && inquires {
+        inquire(registry, authority, wanted, record.validity_ms).await?;
+    }
+    Ok(())
+}
+
+/// Records when the authority wants the certificate with this validity to be renewed.
+async fn inquire<C: Connection>(
+    registry: &Registry<C>,
+    authority: &impl Authority,
+    wanted: &Wanted,
+    validity: Option<Validity>,
+) -> Result<(), ClusterError> {
+    let Some(information) = authority.renewal_information(wanted).await else { return Ok(()) };
+    let now_ms = registry.cluster().wall().0;
+    // A node's ID is a public key, so its bytes are random.
+    let id = registry.cluster().me().0;
+    let random = id.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+    let note = |record: &mut Certificate| {
+        if record.validity_ms == validity {
+            record.on_information(information, random, now_ms);
+        }
+    };
+    registry.update(&wanted.key, note).await
 }
 
 /// Returns the record with this node's findings, or `None` while it must leave the record to other nodes.
@@ -145,7 +177,7 @@ fn review(wanted: &Wanted, found: &Found, now: Time, now_ms: u64) -> Option<Cert
             if !is_own {
                 record.adopt(issuer.as_deref());
             }
-            record.validity_ms = Some(*validity);
+            record.set_validity(*validity);
             record.secret = Some(secret.clone());
             if *is_own || record.failures == 0 {
                 record.problem.clear();

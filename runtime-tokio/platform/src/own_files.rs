@@ -12,6 +12,7 @@ const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
 /// This list and the next are generated from `../data-directory.toml`.
 const NAMES: &[&str] = &[
+    "access-logs",
     "address",
     "apps",
     "audit",

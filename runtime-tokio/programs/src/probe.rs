@@ -103,6 +103,8 @@ struct Response {
     location: Option<String>,
     /// Whether a body that it has promised is outstanding.
     is_unfinished: bool,
+    /// Whether the server speaks only HTTP/2, as one for gRPC does.
+    is_http2: bool,
 }
 
 impl Response {
@@ -298,6 +300,7 @@ impl Probe {
     fn judge(&self, response: &Response) -> Result<(), HttpError> {
         let passing = if self.is_lenient { 200..500 } else { 200..400 };
         match response.status {
+            None if response.is_http2 && self.is_lenient => Ok(()),
             None => Err(HttpError::NotHttp),
             Some(status) if !passing.contains(&status) => Err(HttpError::Status(status)),
             Some(_) if response.is_unfinished && !self.is_lenient => Err(HttpError::Unfinished),
@@ -357,10 +360,15 @@ fn loop_remedy(origin: &Origin) -> &'static str {
 ///
 /// hyper would fail checks that are served by a script, which may print only a status line.
 async fn read_response(stream: TcpStream, into: &mut Response) -> io::Result<()> {
-    let Response { status, location, is_unfinished } = into;
+    let Response { status, location, is_unfinished, is_http2 } = into;
     let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
     let (mut line, mut length) = (Vec::new(), MAX_RESPONSE_BYTES);
     let mut is_chunked = false;
+    // Such a server begins with a SETTINGS frame: a length, the type 4, no flags and the stream 0.
+    *is_http2 = matches!(response.fill_buf().await?, [0, _, _, 4, 0, 0, 0, 0, 0, ..]);
+    if *is_http2 {
+        return Ok(());
+    }
     // Informational responses precede the final one.
     while status.is_none() {
         line.clear();

@@ -149,6 +149,7 @@ pub const CASUAL: &[&str] = &[
     "app check shop",
     "app explain shop",
     "app usage shop",
+    "app traffic shop",
     "app owner shop key",
     "app logs shop",
     "app exec shop -- true",

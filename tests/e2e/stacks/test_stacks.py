@@ -216,6 +216,7 @@ class Stacks(unittest.TestCase):
   release: "wget -qO- http://db:5432/rows >> /uploads/released"
   jobs: {tick: {schedule: "* * * * *", service: db, run: [sh, -c, "echo $$QUORATE_JOB of $$PROJECT"]}}
   tcp: [{listen: 15432, service: db, port: 5432}]
+  routes: [{path: /db, service: db, port: 5432, strip_path: true}]
 """
         self.deploy(self.project(text=SHOP + more))
         self.deploy(self.project(text=SHOP + more, version="2"))
@@ -223,6 +224,7 @@ class Stacks(unittest.TestCase):
         other = site.other_than(primary)
         self.assertEqual(self.read("/uploads/released"), "rows of shop")
         self.assertEqual(request(other, "GET", "/rows", None, {}, 15432), (200, b"rows of shop\n"))
+        self.assertEqual(request(other, "GET", "/db/rows", None, {}), (200, b"rows of shop\n"))
         self.assertIn("web | web 2", site.must(other, "app", "logs", "shop"))
         self.assertEqual(site.attempt(other, "app", "logs", "shop", "--service", "web").stdout, "web 1\nweb 2\n")
         self.assertIn("`db`, `init`, `web`, `worker`", site.attempt(1, "app", "logs", "shop", "--service", "x").stderr)

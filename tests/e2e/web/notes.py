@@ -65,6 +65,14 @@ class Handler(BaseHTTPRequestHandler):
             for number in range(500):
                 self.send_header("Set-Cookie", f"c{number}=")
             self.end_headers()
+        elif self.path == "/hints":
+            self.wfile.write(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n")
+            time.sleep(0.2)
+            self.reply("page")
+        elif self.path == "/coded":
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n1\r\nx" + LAST_CHUNK)
+        elif self.path == "/large":
+            self.reply("x" * (20 << 20))
         elif self.path == "/echo":
             self.send_response(101)
             self.send_header("Connection", "Upgrade")
@@ -85,6 +93,8 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(
                 {
                     "version": VERSION,
+                    "port": int(sys.argv[1]),
+                    "path": self.path,
                     "node": os.environ["QUORATE_NODE"],
                     "password": os.environ.get("PASSWORD"),
                     "key": key and Path(key).read_text(),

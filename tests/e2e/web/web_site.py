@@ -44,7 +44,7 @@ class Acme:
         self.acme_certificate = self_signed(directory, "acme", f"IP:{ip}")
         self.dns_answer = ip
 
-    def start_acme(self) -> ssl.SSLContext:
+    def start_acme(self, **more: object) -> ssl.SSLContext:
         """Starts Pebble, which resolves every name to `dns_answer`. Returns a context that trusts its certificates."""
         resolver = self.cleanup.enter_context(socket.socket(type=socket.SOCK_DGRAM))
         resolver.bind(("127.0.0.1", 0))
@@ -59,7 +59,7 @@ class Acme:
             "tlsPort": self.https,
         }
         config = self.directory / "pebble.json"
-        config.write_text(json.dumps({"pebble": settings}))
+        config.write_text(json.dumps({"pebble": settings | more}))
         pebble = Process(self.directory / "pebble.log")
         pebble.spawn("env", "PEBBLE_VA_NOSLEEP=1", "pebble", "-config", config, "-dnsserver", dns)
         self.cleanup.enter_context(pebble)
@@ -84,8 +84,9 @@ class Acme:
 
 
 class Site(Acme):
-    def __init__(self, binary: Path, directory: Path, cleanup: ExitStack) -> None:
+    def __init__(self, binary: Path, directory: Path, cleanup: ExitStack, *flags: object) -> None:
         super().__init__(directory, cleanup, "127.0.0.1", free_port(), free_port())
+        self.flags = flags
         self.binary = binary
         self.port = free_port()
         self.nodes = [self.start_node(name, number) for number, name in enumerate(["ada", "ben", "cai"], 1)]
@@ -99,7 +100,7 @@ class Site(Acme):
             f"127.0.0.{number}:{self.https}",
         ]
         acme = ["--acme-directory", self.acme_url, "--acme-ca", self.acme_certificate[0]]
-        node = Node(self.binary, self.directory / name, "--apps", *ingress, *acme, listen=free_address())
+        node = Node(self.binary, self.directory / name, "--apps", *ingress, *acme, *self.flags, listen=free_address())
         node.timeout_s = PATIENCE_S
         return self.cleanup.enter_context(node.start())
 
@@ -125,15 +126,17 @@ class Site(Acme):
         self.nodes[0].run("app", "apply", self.define(version, more, http))
         self.await_primary()
 
-    def status(self) -> Any:
-        node = next(node for node in self.nodes if node.is_running())
-        return node.documents("app", "list")[0]
+    def running(self) -> Node:
+        return next(node for node in self.nodes if node.is_running())
 
-    def await_primary(self, avoiding: Node | None = None) -> Node:
+    def status(self, name: str = "notes") -> Any:
+        return next(it for it in self.running().documents("app", "list") if it["name"] == name)
+
+    def await_primary(self, avoiding: Node | None = None, name: str = "notes") -> Node:
         """Waits until the application is ready, and every running node could take over."""
 
         def find() -> Node | None:
-            status = self.status()
+            status = self.status(name)
             ready = [it["node"] for it in status["instances"] if it["state"] == "ready"]
             in_sync = [it["node"] for it in status["databases"][0]["copies"] if it["state"] != "behind"]
             running = [node for node in self.nodes if node.is_running()]

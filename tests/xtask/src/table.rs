@@ -40,6 +40,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
     suite("promises",       Nightly, Timing, e2e::promises,          "BINARY [-k PATTERN]"),
     suite("console",        Nightly, Timing, e2e::console,           "BINARY [NAME...]"),
+    suite("ingress",        Nightly, Timing, e2e::ingress,           "BINARY [NAME...]"),
     suite("web",            Nightly, Timing, e2e::web,               "BINARY [NAME...]"),
     suite("tutorial",       Nightly, Timing, e2e::tutorial,          "BINARY [binary | compose]"),
     suite("damage",         Nightly, Timing, e2e::damage,            "BINARY [OPTION...]"),

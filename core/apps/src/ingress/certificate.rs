@@ -21,6 +21,22 @@ const FIRST_PAUSE_MS: u64 = 120_000;
 const MAX_PAUSE_MS: u64 = 4 * 3_600_000;
 /// The longest delay that an authority can ask for, in milliseconds.
 const MAX_DELAY_MS: u64 = 7 * 86_400_000;
+/// A certificate that is valid for less than this is renewed after half of that time, in milliseconds.
+const SHORT_LIFE_MS: u64 = 10 * 86_400_000;
+/// The shortest and the longest time between two requests for renewal information, in milliseconds.
+const INQUIRY_MS: (u64, u64) = (60_000, 86_400_000);
+/// The time after which a request for renewal information is repeated if it has no answer, in milliseconds.
+const UNANSWERED_INQUIRY_MS: u64 = 6 * 3_600_000;
+
+/// An authority's renewal information for one certificate (RFC 9773).
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct RenewalInformation {
+    /// The start and the end of the time in which to renew it, in milliseconds since the Unix epoch.
+    pub window_ms: (u64, u64),
+    /// The time after which to ask again, in milliseconds.
+    pub retry_after_ms: u64,
+}
 
 /// What the cluster knows about one host name's certificate. The certificate itself is a secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +63,10 @@ pub struct Certificate {
     pub secret: Option<String>,
     /// The token of the pending HTTP challenge, and its answer.
     pub challenge: Option<(String, String)>,
+    /// The time of its renewal that was chosen in the authority's window, if that has named one.
+    renewal_ms: Option<u64>,
+    /// The authority is not asked for renewal information before this time.
+    next_inquiry_ms: u64,
 }
 
 /// Returns whether clients accept a certificate with this validity now.
@@ -56,14 +76,55 @@ pub fn is_current((from, to): (u64, u64), now_ms: u64) -> bool {
 }
 
 impl Certificate {
-    /// Returns whether to order a certificate now: when there is none, or a third of its life is left.
+    /// Returns whether to order a certificate now: when there is none, or it is time to renew it.
     #[must_use]
     pub fn is_due(&self, now_ms: u64) -> bool {
         // A longer wait was written by a wrong clock.
         let longest_ms = if self.failures > 0 { MAX_DELAY_MS } else { 2 * MAX_PAUSE_MS };
         let waits = (1..=longest_ms).contains(&self.next_order_ms.saturating_sub(now_ms));
-        let is_old = |(from, to): (u64, u64)| now_ms >= to - to.saturating_sub(from) / 3;
+        let is_old = |validity| now_ms >= self.renewal_time_ms(validity);
         !waits && (self.is_superseded || self.validity_ms.is_none_or(is_old))
+    }
+
+    fn renewal_time_ms(&self, (from, to): (u64, u64)) -> u64 {
+        let life_ms = to.saturating_sub(from);
+        match self.renewal_ms {
+            // Whatever the authority suggests, failed orders need time to be repeated.
+            Some(suggested_ms) => suggested_ms.min(to - life_ms / 5),
+            None if life_ms < SHORT_LIFE_MS => to - life_ms / 2,
+            None => to - life_ms / 3,
+        }
+    }
+
+    /// Records the validity of the certificate in the secret. What was known of another one is void.
+    pub fn set_validity(&mut self, validity: (u64, u64)) {
+        if self.validity_ms.replace(validity) != Some(validity) {
+            self.renewal_ms = None;
+            self.next_inquiry_ms = 0;
+        }
+    }
+
+    /// Reserves the next request for renewal information for the writer. Returns false if none is due.
+    pub fn claim_inquiry(&mut self, now_ms: u64) -> bool {
+        // A longer wait was written by a wrong clock.
+        let waits = (1..=2 * INQUIRY_MS.1).contains(&self.next_inquiry_ms.saturating_sub(now_ms));
+        let is_in_use = self.validity_ms.is_some_and(|it| is_current(it, now_ms));
+        let is_due = !waits && is_in_use && !self.is_claimed;
+        if is_due {
+            self.next_inquiry_ms = now_ms + UNANSWERED_INQUIRY_MS;
+        }
+        is_due
+    }
+
+    /// Follows the authority's answer. `random` spreads the renewals of all its clients over the window.
+    pub fn on_information(&mut self, information: RenewalInformation, random: u64, now_ms: u64) {
+        let (start_ms, end_ms) = information.window_ms;
+        // RFC 9773 treats an empty window as no answer.
+        let Some(offset_ms) = random.checked_rem(end_ms.saturating_sub(start_ms)) else { return };
+        let earlier = self.renewal_ms.filter(|it| (start_ms..end_ms).contains(it));
+        self.renewal_ms = earlier.or(Some(start_ms + offset_ms));
+        self.next_inquiry_ms =
+            now_ms + information.retry_after_ms.clamp(INQUIRY_MS.0, INQUIRY_MS.1);
     }
 
     /// Learns the `issuer` of a certificate that is older than this record, as when its application was
@@ -188,6 +249,25 @@ mod tests {
         assert!(!record.is_due(DAY_MS + 1) && record.is_due(DAY_MS + CLAIM_MS));
         record.on_issued((DAY_MS, 91 * DAY_MS), DAY_MS);
         assert!(!record.is_due(60 * DAY_MS) && record.is_due(61 * DAY_MS));
+    }
+
+    #[test]
+    fn a_short_lived_certificate_is_renewed_after_half_of_its_life() {
+        let mut record = Certificate::default();
+        record.on_issued((0, 6 * DAY_MS), 0);
+        assert!(!record.is_due(3 * DAY_MS - 1) && record.is_due(3 * DAY_MS));
+    }
+
+    #[test]
+    fn the_authority_can_move_a_renewal_but_not_to_the_very_end() {
+        for (window, due) in [((2, 3), 2), ((65, 66), 65), ((200, 201), 72), ((5, 5), 60)] {
+            let mut record = Certificate::default();
+            record.on_issued((0, 90 * DAY_MS), 0);
+            assert!(record.claim_inquiry(1) && !record.claim_inquiry(2));
+            let window_ms = (window.0 * DAY_MS, window.1 * DAY_MS);
+            record.on_information(RenewalInformation { window_ms, retry_after_ms: 0 }, 0, 1);
+            assert!(!record.is_due(due * DAY_MS - 1) && record.is_due(due * DAY_MS), "{window:?}");
+        }
     }
 
     #[test]

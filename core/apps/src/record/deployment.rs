@@ -39,6 +39,8 @@ pub struct IngressNode {
     pub acme_directory: String,
     /// The TCP ports of applications on which it cannot listen, each with the cause.
     pub unavailable: BTreeMap<u16, String>,
+    /// Whether it has the [feature](crate::ingress::FEATURE). A node without applications advertises none.
+    pub has_routes: bool,
 }
 
 /// Returns the ACME directory on which all nodes with HTTPS agree. While an operator is changing it, they

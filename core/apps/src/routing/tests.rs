@@ -106,3 +106,65 @@ fn a_dead_primary_gets_no_request_once_another_node_has_its_lock() {
         assert_eq!(nodes, expected, "after {report}");
     }
 }
+
+fn view_of(apps: &[(&str, &str)]) -> View {
+    let mut view = View::default();
+    for (name, settings) in apps {
+        let definition = read(name, settings).unwrap();
+        check_unique(&view, &definition).unwrap();
+        let app = serde_json::json!({ "build": 1, "definition": definition });
+        view.take(Key::App(definition.name).text().as_bytes(), Some(&encode(&app)));
+    }
+    view
+}
+
+#[test]
+fn the_longest_path_wins_and_no_path_belongs_to_two_applications() {
+    let view = view_of(&[
+        ("site", r#""http":{"port":81,"host":"a.test","routes":[{"path":"/live","port":83}]}"#),
+        ("blog", r#""http":{"port":82,"host":"a.test","path":"/blog","strip_path":true}"#),
+    ]);
+    let table = table::Table::of(&view);
+    for (path, app, port, forwarded) in [
+        ("/", "site", 81, "/"),
+        ("/blogs", "site", 81, "/blogs"),
+        ("/blog", "blog", 82, "/"),
+        ("/%62log/a%2Fb", "blog", 82, "/a%2Fb"),
+        ("/blog/../live/1", "site", 83, "/live/1"),
+    ] {
+        let (rule, got) = table.route("a.test:443", path).unwrap();
+        let located = view.app(&rule.app).unwrap().definition.locate(&rule.destination);
+        assert_eq!((rule.app.as_str(), located, &*got), (app, Some((None, port)), forwarded));
+    }
+    let third = read("third", r#""http":{"port":84,"host":"a.test","path":"/live/"}"#).unwrap();
+    let refusal = check_unique(&view, &third).unwrap_err().to_string();
+    assert!(refusal.contains("`site` already has the host name a.test/live"), "{refusal}");
+    assert_eq!(third.locate(&Destination::Route { service: None, port: 22 }), None);
+}
+
+#[test]
+fn mistakes_in_paths_and_redirects_are_named() {
+    for (settings, why) in [
+        (r#""path":"/api/*""#, "without a `*`"),
+        (r#""strip_path":true"#, "needs a `path`"),
+        (r#""routes":[{"path":"/","port":82}]"#, "two destinations"),
+        (r#""routes":[{"path":"/a","port":82,"service":"b"}]"#, "only a Compose project"),
+        (r#""redirect_from":"a.test""#, "also in `host`"),
+        (r#""https":false,"allow_http":true"#, "no use"),
+    ] {
+        let error = read("a", &format!(r#""http":{{"port":81,"host":"a.test",{settings}}}"#));
+        assert!(error.as_ref().is_err_and(|it| it.contains(why)), "{error:?}");
+    }
+}
+
+#[test]
+fn an_older_ingress_without_applications_holds_back_new_settings() {
+    let mut view = View::default();
+    let key = crate::record::deployment::ingress_key(NodeId([1; 32]));
+    let definition = read("a", r#""http":{"port":81,"host":"a.test","path":"/a"}"#).unwrap();
+    view.take(key.as_bytes(), Some(br#"{"http":80}"#));
+    let refusal = definition.check_supported(&view, &[]).unwrap_err().to_string();
+    assert!(refusal.contains("`http.path` needs this version"), "{refusal}");
+    view.take(key.as_bytes(), Some(br#"{"http":80,"has_routes":true}"#));
+    definition.check_supported(&view, &[]).unwrap();
+}

@@ -24,6 +24,7 @@ mod stacks;
 mod status;
 mod stops;
 mod swapping;
+mod traffic;
 mod usage;
 mod volumes;
 
@@ -92,6 +93,10 @@ pub(super) async fn answer(
         AppAsk::Show { name } => apps.show(&name).await,
         AppAsk::Explain { name } => apps.explain(&name).await,
         AppAsk::Usage { name } => apps.usage(&name, None).await,
+        AppAsk::Traffic { name } => apps.traffic(&name).await,
+        AppAsk::AccessLog { name, lines, node, follow } => {
+            apps.access_log(&name, lines, requested(hosted, node).await?, follow).await
+        }
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
         AppAsk::Logs { name, lines, node, follow } => {
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);

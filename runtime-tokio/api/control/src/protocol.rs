@@ -32,6 +32,7 @@ mod status;
 pub mod store;
 pub(crate) mod tagged;
 pub mod token;
+pub mod traffic;
 pub mod zone;
 
 use std::ops::Not;

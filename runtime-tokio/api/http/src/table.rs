@@ -16,6 +16,7 @@ mod registry;
 mod rollouts;
 mod services;
 mod stores;
+mod traffic;
 mod zones;
 
 use std::sync::LazyLock;
@@ -61,6 +62,7 @@ fn operations() -> impl Iterator<Item = &'static Operation> {
         services::OPERATIONS,
         apps::OPERATIONS,
         deploys::OPERATIONS,
+        traffic::OPERATIONS,
         zones::OPERATIONS,
         mesh::OPERATIONS,
         cluster::OPERATIONS,

@@ -1,26 +1,33 @@
 //! Orders a certificate by ACME, with the HTTP challenge.
 
 use std::error::Error;
+use std::net::IpAddr;
+use std::path::Path;
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::RETRY_AFTER;
 use hyper::http::response::Parts;
 use hyper::{Request, Response, StatusCode};
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType,
+    ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
+    RetryPolicy,
 };
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::{SecretError, Secrets};
 use quorate_core::apps::ingress::HostName;
-use quorate_core::apps::ingress::certificate::Certificate;
+use quorate_core::apps::ingress::certificate::{Certificate, RenewalInformation};
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use quorate_secrets::Value;
+use tracing::debug;
 
 use crate::pem::{self, PemError};
 use crate::{Config, StartError};
@@ -30,6 +37,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Maximum length of the server's explanation, which is stored, in characters.
 const MAX_DETAIL_CHARS: usize = 400;
+/// The only profile in which Let's Encrypt certifies an IP address.
+const ADDRESS_PROFILE: &str = "shortlived";
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(60));
 
 /// Why no certificate was issued.
@@ -62,8 +71,15 @@ pub(crate) struct Postponed {
 impl Postponed {
     fn of(head: &Parts, body: &[u8]) -> Option<Postponed> {
         let is_busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
-        let header = head.headers.get(RETRY_AFTER).filter(|_| is_busy.contains(&head.status))?;
-        let seconds = header.to_str().ok()?.parse().ok()?;
+        if !is_busy.contains(&head.status) {
+            return None;
+        }
+        let header = head.headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok());
+        let until = |date| {
+            let date = httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?;
+            Some(date.as_secs().saturating_sub(wall().0 / 1_000))
+        };
+        let seconds = header.and_then(|it| it.parse().ok().or_else(|| until(it))).unwrap_or(0);
         let why = match serde_json::from_slice(body) {
             Ok(problem) => explain(&problem),
             Err(_) => format!("the ACME server has answered with {}", head.status),
@@ -100,6 +116,10 @@ fn explain(problem: &Problem) -> String {
         "dns" | "connection" | "unauthorized" | "incorrectResponse" => {
             "the certificate authority did not reach this cluster: the name's DNS records must point to \
              nodes with an ingress, and their port 80 must be open"
+        }
+        "externalAccountRequired" => {
+            "the certificate authority needs an external account binding: set `acme_eab_key_id` and \
+             `acme_eab_key_file`"
         }
         "rateLimited" => "the certificate authority limits the rate of orders",
         "rejectedIdentifier" => {
@@ -143,6 +163,20 @@ pub(crate) struct Client {
     pub(crate) directory: String,
     authorities: Vec<reqwest::Certificate>,
     email: Option<String>,
+    binding: Option<ExternalAccountKey>,
+}
+
+fn read_binding(id: &str, path: &Path) -> Result<ExternalAccountKey, StartError> {
+    let failed =
+        |why: &dyn std::fmt::Display| StartError::Binding(path.to_owned(), why.to_string());
+    let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+    // Some authorities show the key in the other alphabet, or with padding.
+    let text = text.trim_start_matches('\u{feff}').trim().trim_end_matches('=');
+    let decoded = BASE64_URL_SAFE_NO_PAD.decode(text.replace('+', "-").replace('/', "_"));
+    // The decoder's message would quote a part of the key.
+    let key = decoded.ok().filter(|key| !key.is_empty());
+    let key = key.ok_or_else(|| failed(&"it must have only the key, on one line"))?;
+    Ok(ExternalAccountKey::new(id.to_owned(), &key))
 }
 
 impl Client {
@@ -159,18 +193,70 @@ impl Client {
             }
         }
         let directory = config.acme_directory.clone();
-        Ok(Client { node: node.clone(), directory, authorities, email: config.acme_email.clone() })
+        let binding =
+            config.acme_binding.as_ref().map(|(id, path)| read_binding(id, path)).transpose()?;
+        Ok(Client {
+            node: node.clone(),
+            directory,
+            authorities,
+            email: config.acme_email.clone(),
+            binding,
+        })
+    }
+
+    /// Asks when the authority wants a certificate to be renewed.
+    pub(crate) async fn renewal_information(
+        &self,
+        certificate: &CertificateIdentifier<'_>,
+    ) -> Result<RenewalInformation, OrderError> {
+        let (answer, retry_after) = self.account(false).await?.renewal_info(certificate).await?;
+        let window = answer.suggested_window;
+        let seconds =
+            [window.start, window.end].map(|it| u64::try_from(it.unix_timestamp()).unwrap_or(0));
+        let mut information = RenewalInformation::default();
+        information.window_ms = seconds.map(|it| it.saturating_mul(1_000)).into();
+        information.retry_after_ms = retry_after.as_secs().saturating_mul(1_000);
+        Ok(information)
+    }
+
+    /// An order that names the certificate which it `replaces` is exempt from rate limits.
+    async fn new_order(
+        &self,
+        host: &HostName,
+        replaces: Option<CertificateIdentifier<'_>>,
+    ) -> Result<Order, OrderError> {
+        let address = host.as_str().parse::<IpAddr>().ok();
+        let names = [address.map_or_else(|| Identifier::Dns(host.to_string()), Identifier::Ip)];
+        let account = self.account(false).await?;
+        let needs_profile =
+            address.is_some() && account.profiles().any(|it| it.name == ADDRESS_PROFILE);
+        let plain = || match needs_profile {
+            true => NewOrder::new(&names).profile(ADDRESS_PROFILE),
+            false => NewOrder::new(&names),
+        };
+        if let Some(replaced) = replaces {
+            match account.new_order(&plain().replaces(replaced)).await.map_err(OrderError::from) {
+                ended @ (Ok(_) | Err(OrderError::Postponed(_))) => return ended,
+                // The authority may not know that extension, or an earlier order has replaced it.
+                Err(error) => debug!(%host, %error, "ordering a certificate that replaces none"),
+            }
+        }
+        match account.new_order(&plain()).await {
+            Err(instant_acme::Error::Api(problem)) if kind(&problem) == "accountDoesNotExist" => {
+                Ok(self.account(true).await?.new_order(&plain()).await?)
+            }
+            order => Ok(order?),
+        }
     }
 
     /// Returns the chain and its key in PEM. The challenge is published in the [`Certificate`] at `record`.
-    pub(crate) async fn order(&self, host: &HostName, record: &str) -> Result<Value, OrderError> {
-        let names = [Identifier::Dns(host.to_string())];
-        let mut order = match self.account(false).await?.new_order(&NewOrder::new(&names)).await {
-            Err(instant_acme::Error::Api(problem)) if kind(&problem) == "accountDoesNotExist" => {
-                self.account(true).await?.new_order(&NewOrder::new(&names)).await?
-            }
-            order => order?,
-        };
+    pub(crate) async fn order(
+        &self,
+        host: &HostName,
+        record: &str,
+        replaces: Option<CertificateIdentifier<'_>>,
+    ) -> Result<Value, OrderError> {
+        let mut order = self.new_order(host, replaces).await?;
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status != AuthorizationStatus::Pending {
@@ -228,7 +314,8 @@ impl Client {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let (account, credentials) = builder.create(&new, self.directory.clone(), None).await?;
+        let (account, credentials) =
+            builder.create(&new, self.directory.clone(), self.binding.as_ref()).await?;
         let saved = serde_json::to_vec(&credentials).map_err(instant_acme::Error::from)?;
         secrets.set(&name, &saved.into()).await?;
         Ok(account)

@@ -1,16 +1,18 @@
 //! Serves each host name's certificate, and is the host of [`reconcile`], which orders them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::{Known, Secrets};
 use quorate_core::apps::ingress::HostName;
-use quorate_core::apps::ingress::certificate::{CLAIM_MS, Certificate, is_current};
+use quorate_core::apps::ingress::certificate::{
+    CLAIM_MS, Certificate, RenewalInformation, is_current,
+};
 use quorate_core::apps::record::View;
 use quorate_core::apps::record::deployment::certificate_key;
-use quorate_core::apps::words::Name;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::procedures::certificates::{
     Authority, Found, OrderFailure, Validity, Wanted, reconcile, wanted,
@@ -44,15 +46,38 @@ impl Certificates {
     }
 }
 
-impl ResolvesServerCert for Certificates {
+/// Chooses the certificate for one connection.
+#[derive(Debug)]
+pub(crate) struct Resolver {
+    pub(crate) certificates: Arc<Certificates>,
+    /// The address to which the client has connected.
+    pub(crate) address: Option<IpAddr>,
+}
+
+impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.find(hello.server_name()?)
+        // A load balancer's check accepts any certificate. One of a site would tell every scanner its name.
+        static ANONYMOUS: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
+            pem::self_signed()
+                .inspect_err(|error| warn!(%error, "cannot serve TLS without a name"))
+                .ok()
+        });
+        if let Some(name) = hello.server_name() {
+            return self.certificates.find(name);
+        }
+        // A client sends no name for an IP address. Behind NAT, that address is not this node's own.
+        let all = lock(&self.certificates.0);
+        let exact = self.address.and_then(|it| all.get(&it.to_string()));
+        let of_address =
+            || all.iter().find(|(host, _)| host.parse::<IpAddr>().is_ok()).map(|(_, it)| it);
+        exact.or_else(of_address).or_else(|| ANONYMOUS.as_ref()).cloned()
     }
 }
 
 /// Returns the answer to the pending challenge `token`, whichever node has placed the order.
-pub(crate) async fn answer(shared: &Shared, app: &Name, host: &str, token: &str) -> Option<String> {
-    let key = certificate_key(app, &host.parse().ok()?);
+pub(crate) async fn answer(shared: &Shared, host: &str, token: &str) -> Option<String> {
+    let host = host.parse().ok()?;
+    let key = certificate_key(shared.routes.borrow().table.certificate_owner(&host)?, &host);
     for read in [Read::Local, Read::Linearizable] {
         let (_, item) = shared.node.cluster().get(key.clone(), read).await.ok()?;
         let record = item.and_then(|item| serde_json::from_slice::<Certificate>(&item.value).ok());
@@ -171,6 +196,12 @@ struct Issuer<'a> {
     acme: acme::Client,
 }
 
+impl Issuer<'_> {
+    fn identifier(&self, host: &HostName) -> Option<instant_acme::CertificateIdentifier<'static>> {
+        pem::identifier(self.shared.certificates.find(host.as_str())?.cert.first()?)
+    }
+}
+
 impl Authority for Issuer<'_> {
     fn directory(&self) -> &str {
         &self.acme.directory
@@ -181,10 +212,19 @@ impl Authority for Issuer<'_> {
         Ok(members.iter().filter(|it| !it.reachable).map(|it| it.node).collect())
     }
 
+    async fn renewal_information(&self, wanted: &Wanted) -> Option<RenewalInformation> {
+        let answer = self.acme.renewal_information(&self.identifier(&wanted.host)?).await;
+        answer
+            .inspect_err(|error| debug!(host = %wanted.host, %error, "no renewal information"))
+            .ok()
+    }
+
     async fn order(&self, wanted: &Wanted) -> Result<Validity, OrderFailure> {
         let host = &wanted.host;
         let order = async {
-            let issued = self.acme.order(host, &wanted.key).await?;
+            let is_own = wanted.record.directory.as_ref() == Some(&self.acme.directory);
+            let replaced = self.identifier(host).filter(|_| is_own);
+            let issued = self.acme.order(host, &wanted.key, replaced).await?;
             let (_, validity) = pem::load(issued.expose(), host)?;
             Secrets::new(&self.shared.node).set(&wanted.secret, &issued).await?;
             info!(%host, "a certificate was issued");

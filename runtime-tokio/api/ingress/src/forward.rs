@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1::Builder;
+use hyper::client::conn::{http1, http2};
 use hyper::upgrade::{self, OnUpgrade};
-use hyper::{Method, Request, Response, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, Response, StatusCode, Version, header};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_app_host::instances::tunnel::{Duplex, Guard};
 use quorate_app_host::instances::{Instances, Refusal};
-use quorate_core::apps::ingress::Delivery;
+use quorate_core::apps::ingress::{Delivery, Destination};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::task;
@@ -21,10 +21,10 @@ use tokio::sync::{SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
-use crate::body::{Relayed, ResponseBody};
-use crate::routes::{Backend, Connection, Route, Routes, Use};
+use crate::body::{Kind, ResponseBody};
+use crate::routes::{Backend, Connection, Purpose, Route, Routes, Sender, Use};
 use crate::upload::Upload;
-use crate::{Shared, headers};
+use crate::{Shared, headers, websocket};
 
 /// Maximum number of requests that a node holds.
 pub(crate) const MAX_HELD: usize = 10_000;
@@ -48,6 +48,19 @@ pub(crate) enum Undelivered {
     Lost,
     #[error("The application's response is not valid HTTP/1.1: {0}.")]
     Invalid(hyper::Error),
+    #[error("The application's response has a transfer coding other than chunked.")]
+    UnknownCoding,
+}
+
+impl Undelivered {
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Undelivered::Unavailable | Undelivered::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Undelivered::Lost | Undelivered::Invalid(_) | Undelivered::UnknownCoding => {
+                StatusCode::BAD_GATEWAY
+            }
+        }
+    }
 }
 
 /// Counts something in a gauge while it exists.
@@ -70,6 +83,7 @@ impl Drop for Counted<'_> {
 pub(crate) struct Search<'a> {
     shared: &'a Shared,
     route: &'a Route,
+    destination: &'a Destination,
     routes: watch::Receiver<Routes>,
     /// The end of the hold, once it has begun.
     deadline: Option<Instant>,
@@ -78,10 +92,15 @@ pub(crate) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(shared: &'a Shared, route: &'a Route) -> Search<'a> {
+    pub(crate) fn new(
+        shared: &'a Shared,
+        route: &'a Route,
+        destination: &'a Destination,
+    ) -> Search<'a> {
         Search {
             shared,
             route,
+            destination,
             routes: shared.routes.subscribe(),
             deadline: None,
             tried: Vec::new(),
@@ -115,57 +134,55 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Connects to an instance's port for the TCP port `listen`, or else for HTTP.
+    /// Connects to an instance. See [`Purpose`] for `is_read_only`.
     pub(crate) async fn connect(
         &self,
         backend: &Arc<Backend>,
-        listen: Option<u16>,
+        is_read_only: bool,
     ) -> Option<(Box<dyn Duplex>, Guard)> {
-        let connect = self.shared.instances.connect(backend.node, &self.route.app, listen);
-        self.await_connection(backend, listen, connect).await
-    }
-
-    async fn await_connection(
-        &self,
-        backend: &Arc<Backend>,
-        listen: Option<u16>,
-        connect: impl Future<Output = Result<(Box<dyn Duplex>, Guard), Refusal>>,
-    ) -> Option<(Box<dyn Duplex>, Guard)> {
+        let instances = &self.shared.instances;
+        let connect =
+            instances.connect_to(backend.node, &self.route.app, self.destination, is_read_only);
         let mut connect = pin!(backend.withdrawn.run_until_cancelled(connect));
         let connected = match timeout(SLOW_CONNECT, &mut connect).await {
             Ok(connected) => connected?,
-            Err(_) if self.suspect(backend, listen) && self.route.has_alternatives() => {
+            Err(_) if self.suspect(backend) && self.route.has_alternatives() => {
                 return None;
             }
             Err(_) => connect.await?,
         };
         if let Err(Refusal::Unreachable(_)) = connected {
-            self.suspect(backend, listen);
+            self.suspect(backend);
         }
         let log = |error: &Refusal| debug!(app = %self.route.app, node = %backend.node.short(), %error, "cannot connect");
         connected.inspect_err(log).ok()
     }
 
     /// Makes requests avoid an instance until its node answers. Returns false if they already do.
-    fn suspect(&self, backend: &Arc<Backend>, listen: Option<u16>) -> bool {
+    fn suspect(&self, backend: &Arc<Backend>) -> bool {
         let is_new = !backend.is_unreachable.swap(true, Ordering::Relaxed);
         if is_new {
             let instances = self.shared.instances.clone();
-            let probe =
-                await_return(instances, self.route.app.clone(), Arc::clone(backend), listen);
+            let probe = await_return(
+                instances,
+                self.route.app.clone(),
+                Arc::clone(backend),
+                self.destination.clone(),
+            );
             task::spawn(self.shared.closing.clone().run_until_cancelled_owned(probe));
         }
         is_new
     }
 
-    async fn open(&self, backend: &Arc<Backend>, is_read_only: bool) -> Option<Connection> {
-        let (stream, guard) = if is_read_only {
-            let connect = self.shared.instances.connect_read_only(backend.node, &self.route.app);
-            self.await_connection(backend, None, connect).await?
-        } else {
-            self.connect(backend, None).await?
-        };
-        let mut builder = Builder::new();
+    async fn open(&self, backend: &Arc<Backend>, purpose: Purpose) -> Option<Connection> {
+        let (stream, guard) = self.connect(backend, purpose.is_read_only).await?;
+        if purpose.is_http2 {
+            let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+            let (sender, connection) = handshake.await.ok()?;
+            task::spawn(drive(connection, guard));
+            return Some(Connection { sender: Sender::Http2(sender), purpose });
+        }
+        let mut builder = http1::Builder::new();
         builder
             .title_case_headers(true)
             .preserve_header_case(true)
@@ -173,19 +190,21 @@ impl<'a> Search<'a> {
             .allow_spaces_after_header_name_in_responses(true)
             .max_headers(headers::MAX_HEADERS);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
-        task::spawn(async move {
-            // A request in progress gets the same error.
-            let _ = connection.with_upgrades().await;
-            drop(guard);
-        });
-        Some(Connection { sender, is_read_only })
+        task::spawn(drive(connection.with_upgrades(), guard));
+        Some(Connection { sender: Sender::Http1(sender), purpose })
     }
 }
 
+async fn drive(connection: impl Future<Output = hyper::Result<()>>, _guard: Guard) {
+    // A request in progress gets the same error.
+    let _ = connection.await;
+}
+
 /// Probes an unreachable instance, so that no request has to wait for it while others can answer.
-async fn await_return(instances: Instances, app: Name, backend: Arc<Backend>, listen: Option<u16>) {
+async fn await_return(instances: Instances, app: Name, backend: Arc<Backend>, to: Destination) {
     let probe = async {
-        while let Err(Refusal::Unreachable(_)) = instances.connect(backend.node, &app, listen).await
+        while let Err(Refusal::Unreachable(_)) =
+            instances.connect_to(backend.node, &app, &to, false).await
         {
             sleep(PROBE_INTERVAL).await;
         }
@@ -198,16 +217,18 @@ async fn await_return(instances: Instances, app: Name, backend: Arc<Backend>, li
 pub(crate) async fn forward(
     shared: &Arc<Shared>,
     route: &Route,
-    request: Request<Incoming>,
+    destination: &Destination,
+    mut request: Request<Upload>,
     upgrade: Option<OnUpgrade>,
 ) -> Result<Response<ResponseBody>, Undelivered> {
     let has_body = !request.body().is_end_stream();
     let mut delivery = Delivery::new(request.method().as_str(), has_body);
     let is_get = request.method() == Method::GET;
     let is_read_only = route.separates_reads && delivery.is_safe() && upgrade.is_none();
-    let mut request = Upload::wrap(request);
+    let is_http2 = request.version() == Version::HTTP_2;
+    let purpose = Purpose { destination: destination.clone(), is_http2, is_read_only };
     // Without either header, hyper drops the body of a GET.
-    if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
+    if has_body && !is_http2 && !request.headers().contains_key(header::CONTENT_LENGTH) {
         let chunked = header::HeaderValue::from_static("chunked");
         request.headers_mut().insert(header::TRANSFER_ENCODING, chunked);
     }
@@ -216,21 +237,23 @@ pub(crate) async fn forward(
         let length = request.headers_mut().entry(header::CONTENT_LENGTH);
         length.or_insert(header::HeaderValue::from_static("0"));
     }
-    let mut search = Search::new(shared, route);
+    let mut search = Search::new(shared, route, destination);
     loop {
         let used = search.next().await?;
         let backend = &used.0;
         let max_idle =
             Duration::from_millis(delivery.max_idle_ms(backend.node == shared.node.id()));
-        let connection = match backend.reuse(max_idle, is_read_only) {
+        let connection = match backend.reuse(max_idle, &purpose) {
             Some(connection) => Some(connection),
-            None => search.open(backend, is_read_only).await,
+            None => search.open(backend, purpose.clone()).await,
         };
         let Some(mut connection) = connection else { continue };
         let copy = delivery.is_repeatable().then(|| copy_of(&request));
-        let sent =
-            backend.lost.run_until_cancelled(connection.sender.try_send_request(request)).await;
+        let sent = backend.lost.run_until_cancelled(connection.sender.send(request)).await;
         let unsent = match sent {
+            Some(Ok(response)) if headers::has_unknown_coding(response.headers()) => {
+                return Err(Undelivered::UnknownCoding);
+            }
             Some(Ok(response)) => {
                 return Ok(relay(shared, route, response, (connection, used), upgrade, is_get));
             }
@@ -252,7 +275,9 @@ fn copy_of(request: &Request<Upload>) -> Request<Upload> {
     let mut copy = Request::new(Upload::default());
     copy.method_mut().clone_from(request.method());
     copy.uri_mut().clone_from(request.uri());
+    *copy.version_mut() = request.version();
     copy.headers_mut().clone_from(request.headers());
+    copy.extensions_mut().clone_from(request.extensions());
     copy
 }
 
@@ -264,29 +289,55 @@ fn relay(
     client: Option<OnUpgrade>,
     is_get: bool,
 ) -> Response<ResponseBody> {
-    let has_framing = response.body().size_hint().exact().is_some()
-        || response.headers().contains_key(header::TRANSFER_ENCODING);
-    let drain = (!has_framing).then_some(route.drain);
+    let kind = kind_of(&response, route, is_get);
     let status = response.status();
     headers::settle_length(status, response.headers_mut());
     headers::remove_hop_by_hop(response.headers_mut());
     // A client with HTTP/1.1 keeps its connection, even if the program speaks HTTP/1.0.
-    *response.version_mut() = hyper::Version::HTTP_11;
+    *response.version_mut() = Version::HTTP_11;
     if let Some(client) = client.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+        let protocol = response.headers().get(header::UPGRADE);
+        let is_websocket =
+            protocol.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"websocket"));
         let program = upgrade::on(&mut response);
-        shared.tasks.spawn(task::boxed(splice(Arc::clone(shared), client, program, used)));
-        return response.map(|_| ResponseBody::Own(None));
+        let body = ResponseBody::empty(used.0.node);
+        shared.tasks.spawn(task::boxed(splice(
+            Arc::clone(shared),
+            client,
+            program,
+            used,
+            is_websocket,
+        )));
+        return response.map(|_| body);
     }
-    let kind = response.headers().get(header::CONTENT_TYPE);
-    // Events that answer a POST come to an end, and their client cannot reconnect.
-    let is_endless =
-        is_get && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-    response
-        .map(|body| ResponseBody::Relayed(Relayed::new(body, connection, used, is_endless, drain)))
+    response.map(|body| ResponseBody::relayed(body, connection, used, kind))
+}
+
+fn kind_of(response: &Response<Incoming>, route: &Route, is_get: bool) -> Kind {
+    let headers = response.headers();
+    let content = headers.get(header::CONTENT_TYPE);
+    let is_events = content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
+    let has_length = response.body().size_hint().exact().is_some();
+    if response.version() == Version::HTTP_2 {
+        if headers::is_grpc(headers) { Kind::Grpc } else { Kind::Framed }
+    } else if is_events && is_get {
+        // Events that answer a POST come to an end, and their client cannot reconnect.
+        Kind::Endless
+    } else if has_length || headers.contains_key(header::TRANSFER_ENCODING) {
+        Kind::Framed
+    } else {
+        Kind::Unframed(route.drain)
+    }
 }
 
 /// Joins the two sides of an upgraded connection, until the instance or this node stops.
-async fn splice(shared: Arc<Shared>, client: OnUpgrade, program: OnUpgrade, used: Use) {
+async fn splice(
+    shared: Arc<Shared>,
+    client: OnUpgrade,
+    program: OnUpgrade,
+    used: Use,
+    is_websocket: bool,
+) {
     let Ok(Ok((client, program))) =
         timeout(UPGRADE_TIMEOUT, async { tokio::try_join!(client, program) }).await
     else {
@@ -294,9 +345,17 @@ async fn splice(shared: Arc<Shared>, client: OnUpgrade, program: OnUpgrade, used
     };
     let mut client = TokioIo::new(client);
     let mut program = TokioIo::new(program);
-    tokio::select! {
-        _ = copy_bidirectional(&mut client, &mut program) => {}
-        () = used.0.withdrawn.cancelled() => {}
-        () = shared.closing.cancelled() => {}
+    let stop = || async {
+        shared.closing.run_until_cancelled(used.0.withdrawn.cancelled()).await;
+    };
+    let ended = match is_websocket {
+        true => websocket::relay(client, program, stop).await,
+        false => tokio::select! {
+            copied = copy_bidirectional(&mut client, &mut program) => copied.map(drop),
+            () = stop() => Ok(()),
+        },
+    };
+    if let Err(error) = ended {
+        debug!(%error, "an upgraded connection has broken off");
     }
 }

@@ -1,8 +1,9 @@
 //! The ingress: accepts HTTP, HTTPS and TCP for applications, and forwards to wherever they run.
 //!
 //! [`quorate_core::apps::routing`] decides which instances get requests, and `ingress` beside it when a request may be sent
-//! again. `routes` follows the registry, `listener` accepts connections, `forward` delivers a request, and
-//! `certificates` provides the certificates, which `acme` orders.
+//! again. `routes` follows the registry, `listener` accepts connections, `http1` and `http2` read their requests,
+//! `respond` routes each, `forward` delivers it, and `access` records it. `certificates` provides the certificates,
+//! which `acme` orders.
 //!
 //! **A move loses no request.** When an instance reports that it is stopping, every ingress stops sending to
 //! it and closes its connections as their responses end. The instance's node waits for that before it stops
@@ -16,22 +17,30 @@ extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
 
+mod accepted;
+mod access;
 mod acme;
 mod body;
 mod certificates;
 mod forward;
 mod headers;
+mod http1;
+mod http2;
 mod listener;
 mod pem;
+mod proxy_protocol;
+mod records;
 mod respond;
 mod routes;
 mod tcp;
 mod upload;
+mod websocket;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -48,6 +57,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::{debug, info};
 
 use certificates::Certificates;
+use headers::Trust;
 use routes::Routes;
 
 /// How long the requests in progress delay the node's shutdown.
@@ -63,14 +73,22 @@ pub struct Config {
     pub http: Option<String>,
     /// The address for HTTPS.
     pub https: Option<String>,
-    /// The load balancers whose `X-Forwarded-*` headers are believed.
+    /// The load balancers whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
     pub proxies: Vec<IpNet>,
+    /// Their other headers that reach the program, in lower case.
+    pub proxy_headers: Vec<String>,
+    /// The load balancers that begin each connection with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
+    /// The directory of the access logs. Without it, none are kept.
+    pub access_logs: Option<PathBuf>,
     /// The URL of the ACME server's directory.
     pub acme_directory: String,
     /// A PEM file with the authorities of the ACME server's own certificate.
     pub acme_ca: Option<PathBuf>,
     /// The address at which the certificate authority can reach the operator.
     pub acme_email: Option<String>,
+    /// The key ID of an external account binding, and the file with its HMAC key.
+    pub acme_binding: Option<(String, PathBuf)>,
 }
 
 /// Why an ingress cannot start.
@@ -83,6 +101,9 @@ pub enum StartError {
     /// The authorities of the ACME server cannot be read.
     #[error("acme_ca: {0} has no certificate in PEM: {1}")]
     Authority(PathBuf, String),
+    /// The key of the external account binding cannot be read.
+    #[error("acme_eab_key_file: {0} has no HMAC key in base64url: {1}")]
+    Binding(PathBuf, String),
     /// TLS is not available.
     #[error("the ingress cannot use TLS: {0}")]
     Tls(#[from] rustls::Error),
@@ -106,7 +127,11 @@ struct Shared {
     instances: Instances,
     routes: watch::Sender<Routes>,
     certificates: Arc<Certificates>,
-    proxies: Vec<IpNet>,
+    trust: Trust,
+    proxy_protocol: Vec<IpNet>,
+    access_logs: Option<PathBuf>,
+    /// The number of requests that have been logged.
+    logged: AtomicU64,
     https_port: Option<u16>,
     /// The limits on clients' connections, and on requests that wait for an instance.
     connections: Arc<Semaphore>,
@@ -146,9 +171,12 @@ impl Ingress {
             instances,
             routes: watch::Sender::default(),
             certificates: Arc::default(),
-            proxies: config.proxies,
+            trust: Trust { proxies: config.proxies, headers: config.proxy_headers },
+            proxy_protocol: config.proxy_protocol,
+            access_logs: config.access_logs,
+            logged: AtomicU64::new(0),
             https_port: https.map(|address| address.port()),
-            connections: Arc::new(Semaphore::new(listener::max_connections())),
+            connections: Arc::new(Semaphore::new(accepted::max_connections())),
             held: Semaphore::new(forward::MAX_HELD),
             has_routes: CancellationToken::new(),
             has_certificates: CancellationToken::new(),
@@ -163,6 +191,7 @@ impl Ingress {
         let mut record = IngressNode::default();
         record.http = http.map(|address| address.port());
         record.https = shared.https_port;
+        record.has_routes = true;
         record.acme_directory = config.acme_directory;
         let ip: std::net::IpAddr =
             http.or(https).map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
@@ -183,6 +212,7 @@ impl Ingress {
                 () = routes::maintain(&own, view.subscribe()) => {}
                 () = tcp::maintain(&own, ip, record) => {}
                 () = tcp::forget_removed(&own, view.subscribe()) => {}
+                () = records::maintain(&own) => {}
                 () = orders => {}
             }
         });
@@ -195,6 +225,9 @@ impl Ingress {
         self.shared.tasks.close();
         if timeout(SHUTDOWN_TIMEOUT, self.shared.tasks.wait()).await.is_err() {
             info!(open = self.shared.tasks.len(), "stopping the ingress with open connections");
+        }
+        if timeout(SHUTDOWN_TIMEOUT, records::write_logs(&self.shared)).await.is_err() {
+            info!("stopping the ingress before its access logs are written");
         }
     }
 }

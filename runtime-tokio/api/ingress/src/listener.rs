@@ -1,165 +1,47 @@
-//! Accepts clients' connections, within limits on their number and on the time that they may sit idle.
+//! Accepts connections for HTTP and HTTPS, and finds out who the client is and which protocol it speaks.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
-use std::task::{Context, Poll};
+use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use nix::sys::resource::{Resource, getrlimit};
 use quorate_platform::peer::is_relayed;
 use quorate_runtime_tokio::net::BACKLOG;
 use quorate_runtime_tokio::task;
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpSocket;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
-use tracing::{debug, error, warn};
+use tracing::{debug, error};
 
-use crate::Shared;
+use crate::accepted::{Accepted, accept};
+use crate::certificates::Resolver;
 use crate::headers::Client;
-use crate::headers::MAX_HEADERS;
-use crate::respond::respond;
+use crate::{Shared, http1, http2, proxy_protocol};
 
-/// Maximum number of clients' connections, if the limit on open files allows it.
-const MAX_CONNECTIONS: u64 = 16_384;
-/// Maximum size of a request's headers, in bytes.
-const MAX_HEADER_BYTES: u32 = 64 << 10;
-/// Maximum number of concurrent requests on one HTTP/2 connection.
-const MAX_STREAMS: u32 = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may wait for its next request. Load balancers reuse theirs for a minute.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a request or a WebSocket may go without a byte in either direction.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Pause after a failure to accept, such as a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The first bytes from a client that speaks HTTP/2 without TLS.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
-/// A connection to a local program takes another descriptor, and the node needs the rest.
-pub(crate) fn max_connections() -> usize {
-    let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1_024, |(soft, _)| soft);
-    MAX_CONNECTIONS.min(files / 6) as usize
-}
+type Stream = Either<Box<TlsStream<Accepted>>, Accepted>;
 
-pub(crate) fn tls(shared: &Shared) -> Result<TlsAcceptor, rustls::Error> {
+pub(crate) fn tls(shared: &Shared) -> Result<Arc<ServerConfig>, rustls::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let mut config = builder.with_no_client_auth().with_cert_resolver(shared.certificates.clone());
+    let resolver = Resolver { certificates: Arc::clone(&shared.certificates), address: None };
+    let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config).into())
+    Ok(Arc::new(config))
 }
 
-/// A client's connection. It counts towards the limit after an upgrade too, and fails once it is silent for too long.
-pub(crate) struct Accepted {
-    stream: TcpStream,
+pub(crate) async fn serve_http(
     shared: Arc<Shared>,
-    _permit: OwnedSemaphorePermit,
-    has_progressed: bool,
-    silence: Pin<Box<tokio::time::Sleep>>,
-}
-
-impl Accepted {
-    fn watch<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        polled: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        self.has_progressed |= polled.is_ready();
-        while polled.is_pending() && self.silence.as_mut().poll(cx).is_ready() {
-            if !std::mem::take(&mut self.has_progressed) {
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-            self.silence.set(sleep(SILENCE_TIMEOUT));
-        }
-        polled
-    }
-}
-
-impl Drop for Accepted {
-    fn drop(&mut self) {
-        self.shared.instances.traffic.connections.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl AsyncRead for Accepted {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        out: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_read(cx, out);
-        self.watch(cx, polled)
-    }
-}
-
-impl AsyncWrite for Accepted {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.watch(cx, polled)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
-/// Returns the next connection for which there is room, or `None` once the ingress is closing.
-pub(crate) async fn accept(
-    shared: &Arc<Shared>,
-    socket: &TcpListener,
-) -> Option<(Accepted, SocketAddr)> {
-    let traffic = &shared.instances.traffic;
-    loop {
-        let accepted = shared.closing.run_until_cancelled(socket.accept()).await?;
-        let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                warn!(%error, "the ingress cannot accept a connection");
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let Ok(permit) = Arc::clone(&shared.connections).try_acquire_owned() else {
-            if traffic.refused.fetch_add(1, Ordering::Relaxed).wrapping_add(1).is_power_of_two() {
-                warn!(
-                    limit = max_connections(),
-                    "the ingress has too many connections, and refuses new ones"
-                );
-            }
-            continue;
-        };
-        // This fails only if the client has already hung up.
-        if stream.set_nodelay(true).is_ok() {
-            traffic.connections.fetch_add(1, Ordering::Relaxed);
-            let silence = Box::pin(sleep(SILENCE_TIMEOUT));
-            let shared = Arc::clone(shared);
-            return Some((
-                Accepted { stream, shared, _permit: permit, has_progressed: false, silence },
-                from,
-            ));
-        }
-    }
-}
-
-pub(crate) async fn serve_http(shared: Arc<Shared>, socket: TcpSocket, tls: Option<TlsAcceptor>) {
+    socket: TcpSocket,
+    tls: Option<Arc<ServerConfig>>,
+) {
     let loaded = async {
         shared.has_routes.cancelled().await;
         if shared.https_port.is_some() {
@@ -192,62 +74,56 @@ async fn serve_connection(
     shared: Arc<Shared>,
     stream: Accepted,
     from: SocketAddr,
-    tls: Option<TlsAcceptor>,
+    tls: Option<Arc<ServerConfig>>,
 ) -> io::Result<()> {
+    let opened = shared.closing.run_until_cancelled(open(&shared, stream, from, tls)).await;
+    match opened.transpose()? {
+        Some((stream, client, true)) => {
+            http2::serve(shared, stream, client).await.map_err(io::Error::other)
+        }
+        Some((stream, client, false)) => {
+            http1::serve(shared, stream, client).await.map_err(io::Error::other)
+        }
+        None => Ok(()),
+    }
+}
+
+/// Reads what precedes the first request. Also returns whether the client speaks HTTP/2.
+async fn open(
+    shared: &Shared,
+    mut stream: Accepted,
+    from: SocketAddr,
+    tls: Option<Arc<ServerConfig>>,
+) -> io::Result<(Stream, Client, bool)> {
     let here = stream.stream.local_addr()?;
-    let has_proxies = !shared.proxies.is_empty();
-    let is_tls = tls.is_some();
-    // The mark is certain only once a request has arrived.
-    let client = LazyLock::new(move || Client {
-        ip: from.ip().to_canonical(),
-        is_tls,
-        is_relayed: has_proxies && is_relayed(from, here),
-    });
-    let (stream, is_http2) = match tls {
-        Some(tls) => {
-            let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
-            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-            (Either::Left(Box::new(stream)), is_http2)
-        }
-        None => (Either::Right(stream), false),
-    };
-    let was_used = Arc::new(AtomicBool::new(false));
-    let own = (Arc::clone(&shared), Arc::clone(&was_used));
-    let service = service_fn(move |request| {
-        own.1.store(true, Ordering::Relaxed);
-        let shared = Arc::clone(&own.0);
-        let client = *client;
-        async move { Ok::<_, Infallible>(respond(&shared, client, request).await) }
-    });
-    let stream = TokioIo::new(stream);
-    if !is_http2 {
-        let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).title_case_headers(true);
-        builder.max_buf_size(MAX_HEADER_BYTES as usize).max_headers(MAX_HEADERS);
-        builder.max_header_size(MAX_HEADER_BYTES as usize).preserve_header_case(true);
-        let mut connection = pin!(builder.serve_connection(stream, service).with_upgrades());
-        if let Some(ended) = shared.closing.run_until_cancelled(&mut connection).await {
-            return ended.map_err(io::Error::other);
-        }
-        connection.as_mut().graceful_shutdown();
-        return connection.await.map_err(io::Error::other);
+    let mut client = Client { ip: from.ip().to_canonical(), is_tls: false, is_relayed: false };
+    let mut address = here.ip().to_canonical();
+    // Browsers connect ahead of their requests.
+    timeout(http1::IDLE_TIMEOUT, stream.read_ahead()).await??;
+    // The mark is certain only once data has arrived.
+    let has_balancers = !shared.trust.proxies.is_empty() || !shared.proxy_protocol.is_empty();
+    client.is_relayed = has_balancers && is_relayed(from, here);
+    if client.is_among(&shared.proxy_protocol) {
+        let origin =
+            timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream, client.ip)).await??;
+        client.ip = origin.client.unwrap_or(client.ip);
+        client.is_tls = origin.is_tls;
+        address = origin.server.unwrap_or(address);
     }
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES);
-    builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT);
-    let mut connection = pin!(builder.serve_connection(stream, service));
-    let idle = async {
-        sleep(IDLE_TIMEOUT).await;
-        while was_used.swap(false, Ordering::Relaxed) {
-            sleep(IDLE_TIMEOUT).await;
+    let Some(tls) = tls else {
+        while stream.unread.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&stream.unread)
+        {
+            timeout(http1::IDLE_TIMEOUT, stream.read_ahead()).await??;
         }
+        let is_http2 = stream.unread.starts_with(HTTP2_PREFACE);
+        return Ok((Either::Right(stream), client, is_http2));
     };
-    tokio::select! {
-        ended = &mut connection => return ended.map_err(io::Error::other),
-        () = idle => {}
-        () = shared.closing.cancelled() => {}
-    }
-    // The requests in progress continue.
-    connection.as_mut().graceful_shutdown();
-    connection.await.map_err(io::Error::other)
+    let mut config = ServerConfig::clone(&tls);
+    let certificates = Arc::clone(&shared.certificates);
+    config.cert_resolver = Arc::new(Resolver { certificates, address: Some(address) });
+    let handshake = TlsAcceptor::from(Arc::new(config)).accept(stream);
+    let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    client.is_tls = true;
+    Ok((Either::Left(Box::new(stream)), client, is_http2))
 }

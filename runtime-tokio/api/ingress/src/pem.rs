@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
-use der::{Decode, SliceReader, Tag, Tagged};
+use der::{Decode, Reader, SliceReader, Tag, Tagged};
+use instant_acme::CertificateIdentifier;
 use quorate_core::apps::ingress::HostName;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -12,6 +13,8 @@ use rustls::sign::CertifiedKey;
 
 /// Begins the comment that names a certificate's ACME directory.
 const ISSUER_COMMENT: &str = "# ACME directory: ";
+/// The encoded object identifier of the extension with the authority's key identifier, 2.5.29.35.
+const AUTHORITY_KEY: [u8; 3] = [0x55, 0x1d, 0x23];
 
 /// Why a text is not a usable certificate.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +29,8 @@ pub(crate) enum PemError {
     OtherName,
     #[error("its dates cannot be read: {0}")]
     Dates(#[from] der::Error),
+    #[error("it cannot be created: {0}")]
+    NotCreated(#[from] rcgen::Error),
 }
 
 /// A certificate, with the start and the end of its validity in milliseconds since the Unix epoch.
@@ -59,14 +64,42 @@ pub(crate) fn issuer(pem: &[u8]) -> Option<String> {
     first.strip_prefix(ISSUER_COMMENT).map(str::to_owned)
 }
 
-fn validity(certificate: &[u8]) -> der::Result<(u64, u64)> {
-    let signed = AnyRef::decode(&mut SliceReader::new(AnyRef::from_der(certificate)?.value())?)?;
-    let mut fields = SliceReader::new(signed.value())?;
-    // The version, the serial number, the algorithm and the issuer come first.
-    for _ in 0..4 {
-        AnyRef::decode(&mut fields)?;
+/// Returns a new certificate that names no host.
+pub(crate) fn self_signed() -> Result<Arc<CertifiedKey>, PemError> {
+    let created = rcgen::generate_simple_self_signed(["quorate.invalid".to_owned()])?;
+    let key = PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
+    let provider = rustls::crypto::ring::default_provider();
+    Ok(Arc::new(CertifiedKey::from_der(vec![created.cert.der().clone()], key, &provider)?))
+}
+
+/// Returns the name by which ACME refers to a certificate: its authority's key and its serial number.
+pub(crate) fn identifier(certificate: &[u8]) -> Option<CertificateIdentifier<'static>> {
+    let fields = signed_fields(certificate).ok()?;
+    let extensions = children(*children(*fields.last()?).ok()?.first()?).ok()?;
+    let mut extensions = extensions.into_iter().filter_map(|it| children(it).ok());
+    let extension =
+        extensions.find(|it| it.first().is_some_and(|id| id.value() == AUTHORITY_KEY))?;
+    let key = *children(AnyRef::from_der(extension.last()?.value()).ok()?).ok()?.first()?;
+    Some(CertificateIdentifier::new(key.value().into(), fields.get(1)?.value().into()))
+}
+
+/// Returns the version, the serial number, the algorithm, the issuer, the validity, and so on.
+fn signed_fields(certificate: &[u8]) -> der::Result<Vec<AnyRef<'_>>> {
+    children(AnyRef::decode(&mut SliceReader::new(AnyRef::from_der(certificate)?.value())?)?)
+}
+
+fn children(parent: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
+    let mut reader = SliceReader::new(parent.value())?;
+    let mut all = Vec::new();
+    while !reader.is_finished() {
+        all.push(AnyRef::decode(&mut reader)?);
     }
-    let mut times = SliceReader::new(AnyRef::decode(&mut fields)?.value())?;
+    Ok(all)
+}
+
+fn validity(certificate: &[u8]) -> der::Result<(u64, u64)> {
+    let fields = signed_fields(certificate)?;
+    let mut times = SliceReader::new(fields.get(4).map_or(&[][..], |it| it.value()))?;
     let mut next = || {
         let time = AnyRef::decode(&mut times)?;
         let since_epoch = match time.tag() {

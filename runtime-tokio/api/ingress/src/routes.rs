@@ -5,11 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use hyper::client::conn::http1::SendRequest;
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::{Request, Response};
 use quorate_app_host::instances::traffic::AppTraffic;
-use quorate_core::apps::ingress::{HOLD_MS, HostName};
+use quorate_core::apps::ingress::{Destination, HOLD_MS};
 use quorate_core::apps::record::View;
-use quorate_core::apps::routing::{Availability, instances, plain_hosts, served_hosts};
+use quorate_core::apps::routing::table::Table;
+use quorate_core::apps::routing::{Availability, instances, plain_hosts};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::sync::watch;
@@ -28,7 +31,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     pub(crate) apps: BTreeMap<Name, Arc<Route>>,
-    hosts: BTreeMap<String, Name>,
+    pub(crate) table: Table,
     pub(crate) ports: BTreeMap<u16, Name>,
 }
 
@@ -36,6 +39,9 @@ pub(crate) struct Routes {
 pub(crate) struct Route {
     pub(crate) app: Name,
     pub(crate) wants_https: bool,
+    /// Whether it is served without HTTPS too.
+    pub(crate) allows_http: bool,
+    pub(crate) has_access_log: bool,
     /// The names that are served without HTTPS until they have a certificate.
     pub(crate) plain_hosts: Vec<String>,
     /// How long a request waits for an instance. It is zero if none is meant to run.
@@ -50,9 +56,51 @@ pub(crate) struct Route {
 /// A connection to an instance.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) sender: SendRequest<Upload>,
+    pub(crate) sender: Sender,
+    pub(crate) purpose: Purpose,
+}
+
+/// The requests for which a connection can be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Purpose {
+    pub(crate) destination: Destination,
+    pub(crate) is_http2: bool,
     /// Whether its responses do not wait for the program's volumes, although those of others do.
     pub(crate) is_read_only: bool,
+}
+
+/// A connection carries one request at a time in either version. One rule then tells when an instance
+/// has drained, and a slow client delays no other.
+#[derive(Debug)]
+pub(crate) enum Sender {
+    Http1(http1::SendRequest<Upload>),
+    Http2(http2::SendRequest<Upload>),
+}
+
+impl Sender {
+    pub(crate) async fn send(
+        &mut self,
+        request: Request<Upload>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
+        match self {
+            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        match self {
+            Sender::Http1(sender) => sender.is_ready(),
+            Sender::Http2(sender) => sender.is_ready(),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        match self {
+            Sender::Http1(sender) => sender.is_closed(),
+            Sender::Http2(sender) => sender.is_closed(),
+        }
+    }
 }
 
 /// One run of an instance.
@@ -84,20 +132,14 @@ impl Drop for Use {
 }
 
 impl Routes {
-    pub(crate) fn of_host(&self, authority: &str) -> Option<&Arc<Route>> {
-        self.apps.get(HostName::candidates(authority).iter().find_map(|name| self.hosts.get(name))?)
-    }
-
     /// Returns the routes for `view`. A backend continues from these while its instance stays the same.
     fn next(&self, view: &View, traffic: &mut BTreeMap<Name, Arc<AppTraffic>>) -> Routes {
-        let mut next = Routes::default();
+        let mut next = Routes { table: Table::of(view), ..Routes::default() };
         for (name, app) in view.apps() {
             let definition = &app.definition;
             if definition.http.is_none() && definition.tcp.is_empty() {
                 continue;
             }
-            let hosts = served_hosts(view, name).into_iter();
-            next.hosts.extend(hosts.map(|(_, host)| (host.to_string(), name.clone())));
             next.ports.extend(definition.tcp.iter().map(|tcp| (tcp.listen, name.clone())));
             let known = self.apps.get(name).map_or(&[][..], |route| &route.backends);
             let mut backends = Vec::new();
@@ -118,6 +160,8 @@ impl Routes {
             let route = Route {
                 app: name.clone(),
                 wants_https: definition.http.as_ref().is_some_and(|http| http.https),
+                allows_http: definition.http.as_ref().is_some_and(|http| http.allow_http),
+                has_access_log: definition.http.as_ref().is_some_and(|http| http.access_log),
                 plain_hosts: plain_hosts(view, name).iter().map(ToString::to_string).collect(),
                 hold: Duration::from_millis(if app.runs() { hold_ms } else { 0 }),
                 drain: Duration::from_millis(definition.http.as_ref().map_or(0, |it| it.drain.0)),
@@ -211,11 +255,16 @@ impl Backend {
     }
 
     /// Takes a connection that has been idle for less than `max_idle`.
-    pub(crate) fn reuse(&self, max_idle: Duration, is_read_only: bool) -> Option<Connection> {
+    pub(crate) fn reuse(&self, max_idle: Duration, purpose: &Purpose) -> Option<Connection> {
         let mut idle = lock(&self.idle);
-        let fits = |it: &Connection| it.is_read_only == is_read_only;
-        let fitting = idle.iter().rposition(|(it, _)| it.sender.is_ready() && fits(it));
-        let found = fitting.or_else(|| idle.iter().rposition(|(it, _)| it.sender.is_ready()))?;
+        let fits = |it: &Connection| it.purpose == *purpose;
+        let is_to_same_server = |it: &Connection| {
+            it.purpose.destination == purpose.destination && it.purpose.is_http2 == purpose.is_http2
+        };
+        let last = |test: &dyn Fn(&Connection) -> bool| {
+            idle.iter().rposition(|(it, _)| it.sender.is_ready() && test(it))
+        };
+        let found = last(&fits).or_else(|| last(&is_to_same_server))?;
         let (connection, since) = idle.remove(found);
         // An unsuitable one is closed. Its replacement would otherwise add to a server's connections, and
         // some serve only one at a time.

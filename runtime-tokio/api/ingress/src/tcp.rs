@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_core::apps::ingress::Destination;
 use quorate_core::apps::record::deployment::{IngressNode, ingress_key};
 use quorate_core::apps::record::{View, encode};
 use quorate_core::machine::NodeId;
@@ -21,8 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::Shared;
+use crate::accepted::{Accepted, accept};
 use crate::forward::Search;
-use crate::listener::{Accepted, accept};
 
 /// Interval at which a port that is taken is tried again, and the record is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -109,9 +110,10 @@ async fn forward(shared: &Shared, mut client: Accepted, port: u16) -> Option<()>
         let routes = shared.routes.borrow();
         Arc::clone(routes.apps.get(routes.ports.get(&port)?)?)
     };
-    let mut search = Search::new(shared, &route);
+    let destination = Destination::Tcp(port);
+    let mut search = Search::new(shared, &route, &destination);
     while let Ok(used) = search.next().await {
-        if let Some((mut program, _guard)) = search.connect(&used.0, Some(port)).await {
+        if let Some((mut program, _guard)) = search.connect(&used.0, false).await {
             let copy = copy_bidirectional(&mut client, &mut program);
             return used.0.lost.run_until_cancelled(copy).await.map(drop);
         }

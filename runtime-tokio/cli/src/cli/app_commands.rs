@@ -65,6 +65,8 @@ pub(super) enum AppCommand {
         #[arg(long, value_name = "NAME")]
         service: Option<String>,
     },
+    /// Show the request rate, errors and latency through the ingress in the last ten minutes
+    Traffic(AppName),
     /// Show which node owns a key's partition (shard) in a ring, with its address and fencing token
     Owner {
         /// The name of an application in ring mode
@@ -96,6 +98,9 @@ pub(super) enum AppCommand {
         /// Only this service of a Compose stack
         #[arg(long, value_name = "NAME", conflicts_with = "job")]
         service: Option<String>,
+        /// Print the access log: the requests through every ingress, or with --on through one
+        #[arg(long, conflicts_with_all = ["job", "service"])]
+        access: bool,
     },
     /// Run a command or a shell beside the program, with its user, environment and replication
     Exec(exec::Exec),
@@ -277,6 +282,10 @@ pub(super) async fn run(
             AppAsk::ExportStack { name, to: absolute(directory)? }
         }
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
+        AppCommand::Traffic(AppName { name }) => AppAsk::Traffic { name },
+        AppCommand::Logs { name, lines, on, follow, access: true, .. } => {
+            AppAsk::AccessLog { name, lines, node: on, follow }
+        }
         AppCommand::Logs { name, lines, on, job: Some(job), .. } => {
             AppAsk::JobLogs { name, job, lines, node: on }
         }
@@ -379,6 +388,11 @@ impl Show for AppAnswer {
                     writeln!(out, "  {:<16} {}", print::plain(service), print::usage(samples, None))
                 })
             }
+            AppAnswer::Traffic(doc) => super::app::traffic::print_summary(doc, out),
+            AppAnswer::Access { entry, .. } => {
+                writeln!(out, "{}", super::app::traffic::line(entry))
+            }
+            AppAnswer::AccessGap { note, .. } => out.print_note(note),
             AppAnswer::Owner(OwnerDoc { partition, node, address, token }) => {
                 let address = address.iter().map(|address| format!("  {}", print::plain(address)));
                 let address: String = address.collect();

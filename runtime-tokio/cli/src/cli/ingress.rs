@@ -23,6 +23,9 @@ pub(super) struct Options {
     pub(super) http: Option<String>,
     pub(super) https: Option<String>,
     pub(super) proxies: Vec<IpNet>,
+    pub(super) proxy_headers: Vec<String>,
+    pub(super) proxy_protocol: Vec<IpNet>,
+    pub(super) acme_binding: Option<(String, PathBuf)>,
     pub(super) acme_directory: String,
     pub(super) acme_ca: Option<PathBuf>,
     pub(super) acme_email: Option<String>,
@@ -45,6 +48,10 @@ impl Running {
         config.http = options.http;
         config.https = options.https;
         config.proxies = options.proxies;
+        config.proxy_headers = options.proxy_headers;
+        config.proxy_protocol = options.proxy_protocol;
+        config.access_logs = Some(hosted.data.join(quorate_app_host::instances::access_log::DIR));
+        config.acme_binding = options.acme_binding;
         config.acme_directory = options.acme_directory;
         config.acme_ca = options.acme_ca;
         config.acme_email = options.acme_email;

@@ -164,7 +164,10 @@ impl Output {
                 AppAsk::Secrets => {
                     OutputKind::Perhaps("there are no secrets: `quorate secret set NAME` sets one")
                 }
-                AppAsk::Logs { follow: true, .. } => OutputKind::Stream,
+                AppAsk::Logs { follow: true, .. } | AppAsk::AccessLog { follow: true, .. } => {
+                    OutputKind::Stream
+                }
+                AppAsk::AccessLog { .. } => OutputKind::Perhaps("there are no requests yet"),
                 AppAsk::Nodes => {
                     OutputKind::Perhaps("no node is running applications, because none are defined")
                 }

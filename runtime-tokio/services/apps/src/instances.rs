@@ -3,8 +3,10 @@
 //!
 //! Each stream begins with a request and its verdict. Nothing reaches the program before that.
 
+pub mod access_log;
 pub mod exec;
 mod image;
+pub mod ingresses;
 mod migrate;
 mod synced;
 pub mod traffic;
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition, MAX_WORDS_BYTES};
 use quorate_core::apps::image::Presence;
+use quorate_core::apps::ingress::Destination;
 use quorate_core::apps::record::{APPS, View, encode};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
@@ -61,8 +64,8 @@ enum Request {
     Usage(Name),
     /// Check that a program can have a host name. Only nodes with that feature are asked.
     HostNames,
-    /// Connect to the port for HTTP, for requests that change nothing. It is sent only for volumes.
-    ConnectReadOnly(Name),
+    /// Like `Connect`, and with the flag for requests that change nothing. Only volumes and routes need it.
+    ConnectTo(Name, Destination, bool),
     /// Ask the registry for this digest. Only nodes that transfer images are asked.
     ConfirmImage(String),
     /// Like `Usage`, for each service of a stack.
@@ -206,8 +209,13 @@ impl Instances {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         match timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await?? {
-            Request::Connect(app, listen) => tunnel::serve(apps, &app, listen, false, stream).await,
-            Request::ConnectReadOnly(app) => tunnel::serve(apps, &app, None, true, stream).await,
+            Request::Connect(app, listen) => {
+                let to = listen.map_or(Destination::Http, Destination::Tcp);
+                tunnel::serve(apps, &app, &to, false, stream).await
+            }
+            Request::ConnectTo(app, to, is_read_only) => {
+                tunnel::serve(apps, &app, &to, is_read_only, stream).await
+            }
             _ if !peers::may_run_commands(&self.node, peer).await => {
                 let why = "only a member of the cluster can do that".to_owned();
                 send_verdict(&mut stream, Err(&Refusal::Failed(why))).await

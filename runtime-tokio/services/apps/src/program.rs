@@ -17,7 +17,6 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use quorate_core::apps::artifact::expand;
-use quorate_core::apps::definition::Definition;
 use quorate_core::replication::local::Lag;
 use quorate_programs::backend::stack::Snapshot;
 use quorate_programs::backend::{self};
@@ -239,8 +238,7 @@ impl Program {
     }
 
     /// Directs a probe of a stack to the service for the ingress's TCP port `listen`, or else for HTTP.
-    pub(crate) fn aim(&self, probe: Probe, definition: &Definition, listen: Option<u16>) -> Probe {
-        let service = definition.stack.as_ref().and_then(|it| it.forwarded_service(listen));
+    pub(crate) fn aim(&self, probe: Probe, service: Option<&String>) -> Probe {
         let Some(service) = service else { return probe };
         let turn = self.connections.fetch_add(1, Ordering::Relaxed);
         probe.inside(service, self.containers().addresses(service, turn))

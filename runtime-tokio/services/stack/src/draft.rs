@@ -62,13 +62,19 @@ impl Draft {
         stack.options = options;
         let mut notes = Vec::from_iter(check_variables(reading, running, &mut stack)?);
         let web = match (settings.host.list(), &settings.web) {
+            ([], None) if settings.routes().next().is_some() => {
+                return Err(Error::Setting("`routes` needs a name: add `--host`".into()));
+            }
             ([], None) => None,
             ([], Some(_)) => return Err(Error::Setting("`web` needs a name: add `--host`".into())),
             (_, requested) => Some(choose_web(&model, requested.as_deref())?),
         };
         stack.web = web.as_ref().map(|(service, _)| service.clone());
+        let routed = settings.routes().filter_map(|(service, port)| {
+            Some((service.or(stack.web.as_deref())?.to_owned(), port))
+        });
         let forwarded: Vec<Target> =
-            settings.tcp.iter().map(|it| (it.service.clone(), it.port)).collect();
+            settings.tcp.iter().map(|it| (it.service.clone(), it.port)).chain(routed).collect();
         let mut ports = Ports::of(&model, web.as_ref(), &forwarded);
         let mut project =
             Project { withheld: std::mem::take(&mut ports.withheld), ..Project::default() };

@@ -28,7 +28,18 @@ const OF_DEFINITION: [&str; 12] = [
     "update",
 ];
 /// Those that are keys of a definition's `http`.
-const OF_HTTP: [&str; 4] = ["certificate", "drain", "hold", "https"];
+const OF_HTTP: [&str; 10] = [
+    "access_log",
+    "allow_http",
+    "certificate",
+    "drain",
+    "hold",
+    "https",
+    "path",
+    "redirect_from",
+    "routes",
+    "strip_path",
+];
 
 /// The values of the options that are also keys of `x-quorate`, by name.
 pub type Options = BTreeMap<String, Vec<String>>;
@@ -155,6 +166,14 @@ impl Settings {
 
     pub(crate) fn of_http(&self) -> Map<String, Json> {
         self.select(&OF_HTTP)
+    }
+
+    /// Returns the service, if one is named, and the port of each entry in `routes`. The definition reports
+    /// the mistakes in them.
+    pub(crate) fn routes(&self) -> impl Iterator<Item = (Option<&str>, u16)> {
+        let routes = self.others.get("routes").and_then(Json::as_array).into_iter().flatten();
+        routes
+            .filter_map(|it| Some((it["service"].as_str(), it["port"].as_u64()?.try_into().ok()?)))
     }
 
     fn select(&self, keys: &[&str]) -> Map<String, Json> {

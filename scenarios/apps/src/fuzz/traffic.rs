@@ -5,6 +5,7 @@ use quorate_core::apps::checks::Checks;
 use quorate_core::apps::placement::{Allowance, plan};
 use quorate_core::apps::record::deployment::{IngressNode, certificate_key, common_directory};
 use quorate_core::apps::record::{App, FAILED_CHECK, Key, Report, State, View, encode};
+use quorate_core::apps::routing::table::Table;
 use quorate_core::apps::routing::{Availability, instances, served_hosts};
 use quorate_core::apps::service::{self, health::ServiceChecks};
 use quorate_core::apps::timeline::{MAX_MOVES, Timeline};
@@ -39,6 +40,7 @@ pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     check_moves(&mut view, &name, rng)?;
     check_hosts(&mut view, &name, rng)?;
     check_follower(&mut view)?;
+    check_paths(rng)?;
     check_services(&name, rng)
 }
 
@@ -122,6 +124,33 @@ fn check_hosts(view: &mut View, name: &Name, rng: &mut Rng) -> Result<(), String
         &(one == other).then_some(one),
         &common_directory(nodes.iter()),
     )
+}
+
+/// However a client spells a path, it reaches the application with the longest prefix of it.
+fn check_paths(rng: &mut Rng) -> Result<(), String> {
+    const PREFIXES: [(&str, &str); 3] = [("ab", "/a/b"), ("a", "/a"), ("root", "/")];
+    let mut view = View::default();
+    for (port, (name, path)) in (81..).zip(PREFIXES) {
+        let http = json!({ "host": "shop.example", "path": path, "port": port });
+        let definition = json!({ "name": name, "run": ["/a"], "http": http });
+        let key = Key::App(parse(json!(name))).text();
+        put(&mut view, &key, &json!({ "build": 1, "definition": definition }));
+    }
+    let mut meant = String::new();
+    let mut spelled = String::new();
+    for _ in 0..=rng.below(3) {
+        let (segment, escaped) = rng.any(&[("a", "%61"), ("b", "%62"), ("ab", "a%62")]);
+        meant.extend(["/", segment]);
+        spelled
+            .extend([rng.any(&["/", "/./", "/a/../", "/b/%2e%2E/"]), rng.any(&[segment, escaped])]);
+    }
+    let covers = |path: &str| path == "/" || format!("{meant}/").starts_with(&format!("{path}/"));
+    let expected = PREFIXES.iter().find(|(_, path)| covers(path)).map(|(name, _)| *name);
+    let table = Table::of(&view);
+    let found = table.route("Shop.example:443", &spelled).map(|(rule, _)| rule.app.as_str());
+    require("the longest path gets the request", &expected, &found)?;
+    let owner = table.certificate_owner(&parse(json!("shop.example"))).map(Name::as_str);
+    require("a shared name has one certificate", &Some("a"), &owner)
 }
 
 fn check_services(name: &Name, rng: &mut Rng) -> Result<(), String> {

@@ -1,7 +1,8 @@
-//! Every node looks after the certificate of one host name.
+//! Every node looks after the certificate of a host name that two applications share.
 
 use std::cell::Cell;
 
+use quorate_core::apps::ingress::certificate::RenewalInformation;
 use quorate_core::apps::record::{App, Key};
 use quorate_core::client::ClusterError;
 use quorate_core::machine::{NodeId, Time};
@@ -27,6 +28,8 @@ struct Orders {
     count: Cell<u32>,
     /// The authority has asked for no order before this time, and a node has recorded that.
     not_before_ms: Cell<u64>,
+    /// The certificate that the authority has revoked.
+    revoked: Cell<Option<Validity>>,
 }
 
 struct Client<'a> {
@@ -50,7 +53,8 @@ impl Authority for Client<'_> {
             orders.open.replace(Some(self.node)).is_none(),
             "one node at a time orders a certificate",
         );
-        world.ensure(orders.issued.get().is_none(), "a valid certificate is not ordered again");
+        let is_needed = orders.issued.get() == orders.revoked.get();
+        world.ensure(is_needed, "a valid certificate is not ordered again");
         world.ensure(
             world.now_ms.get() >= orders.not_before_ms.get(),
             "the authority's delay is respected",
@@ -65,6 +69,17 @@ impl Authority for Client<'_> {
         }
         orders.issued.set(Some((now_ms, now_ms + LIFETIME_MS)));
         Ok((now_ms, now_ms + LIFETIME_MS))
+    }
+
+    async fn renewal_information(&self, _: &Wanted) -> Option<RenewalInformation> {
+        let issued = self.orders.issued.get()?;
+        let is_revoked = self.orders.revoked.get() == Some(issued);
+        let start_ms = if is_revoked { issued.0 } else { issued.0 + LIFETIME_MS / 2 };
+        let mut information = RenewalInformation::default();
+        information.window_ms = (start_ms, start_ms + 1_000);
+        information.retry_after_ms = 3_600_000;
+        pause().await;
+        Some(information)
     }
 }
 
@@ -90,15 +105,22 @@ impl Client<'_> {
 
 pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let world = &World::new(rng);
-    let http = json!({ "host": "shop.example", "port": 81 });
-    let app: App =
-        parse(json!({ "build": 1, "definition": { "name": "shop", "run": ["/a"], "http": http } }));
-    world.put(Key::App(app.definition.name.clone()).text(), &app);
+    for (name, port) in [("blog", 81), ("shop", 82)] {
+        let http = json!({ "host": "shop.example", "path": format!("/{name}"), "port": port });
+        let definition = json!({ "name": name, "run": ["/a"], "http": http });
+        let app: App = parse(json!({ "build": 1, "definition": definition }));
+        world.put(Key::App(app.definition.name.clone()).text(), &app);
+    }
     let orders = &Orders::default();
     let mut tasks = Tasks::default();
-    for step in 0..1_000 {
+    for step in 0..2_000 {
         // An order ends long before its claim does.
-        world.advance(if tasks.is_empty() { 30_000 } else { 100 });
+        let idle_ms = if step < 1_000 { 30_000 } else { 1_200_000 };
+        world.advance(if tasks.is_empty() { idle_ms } else { 100 });
+        if step == 1_000 {
+            world.ensure(orders.issued.get().is_some(), "without faults, a certificate is issued");
+            orders.revoked.set(orders.issued.get());
+        }
         tasks.step(world);
         let node = world.below(NODES);
         if step == 300 {
@@ -115,6 +137,7 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         recorded.is_some() && recorded == orders.issued.get(),
         "without faults, a certificate is issued and recorded",
     );
+    world.ensure(recorded != orders.revoked.get(), "a revoked certificate is replaced");
     mark("issued");
     world.result()
 }

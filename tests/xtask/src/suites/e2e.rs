@@ -197,6 +197,20 @@ pub(crate) fn servers(cx: &Context) -> Result {
     Ok(tests.args(&cx.input.args).env("QUORATE", cx.binary()?).run()?)
 }
 
+/// Each feature of the ingress with a real client.
+pub(crate) fn ingress(cx: &Context) -> Result {
+    const PYPI: &str = "playwright==1.66.1 grpcio-health-checking grpcio-reflection websockets";
+    let programs = ["chromium", "curl", "haproxy", "openssl", "pebble"];
+    tools::programs(cx, &programs, &programs.join(" "))?;
+    let grpcurl = tools::conda(cx, "grpcurl", "grpcurl")?.join("bin");
+    let bin = tools::pip(cx, "ingress", "python3", PYPI)?;
+    let path = format!("{}:{}", grpcurl.display(), cx.sh.var("PATH")?);
+    let binary = cx.binary()?;
+    let names = &cx.input.args;
+    let tests = cmd!(cx.sh, "{bin}/python tests/e2e/web/run_ingress.py {binary} {names...}");
+    Ok(tests.env("PATH", path).run()?)
+}
+
 /// A web application through the ingress, with Pebble as its ACME server.
 pub(crate) fn web(cx: &Context) -> Result {
     tools::programs(cx, &["pebble", "curl", "openssl"], "pebble curl openssl tzdata")?;

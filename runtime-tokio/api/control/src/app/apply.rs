@@ -17,7 +17,7 @@ use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{App, Key, Moved, View, encode};
 use quorate_core::apps::release::Releases;
-use quorate_core::apps::routing::former_hosts;
+use quorate_core::apps::routing::{certificate, certificate_owner, former_hosts, served_hosts};
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::volumes::Volume;
@@ -93,10 +93,10 @@ impl Apps<'_> {
 
     /// Ends the pause after failed orders of certificates, since the operator may have corrected the DNS.
     pub(super) async fn retry_orders(&self, view: &View, name: &Name) -> Result<(), Failure> {
-        let all = view.deployments().certificates.iter();
-        for ((_, host), _) in all.filter(|((app, _), record)| app == name && record.failures > 0) {
-            let retried =
-                self.registry.update(&certificate_key(name, host), Certificate::retry_now).await;
+        let has_failed = |host| certificate(view, name, host).is_some_and(|it| it.failures > 0);
+        for (_, host) in served_hosts(view, name).into_iter().filter(|(_, host)| has_failed(host)) {
+            let key = certificate_key(certificate_owner(view, name, host), host);
+            let retried = self.registry.update(&key, Certificate::retry_now).await;
             retried.map_err(|error| self.failed(host.as_str(), &error))?;
         }
         Ok(())
@@ -110,9 +110,9 @@ impl Apps<'_> {
                 "`{name}` has no certificate from ACME: `quorate secret set` replaces one of your own"
             )));
         };
-        for host in &http.host {
-            let marked =
-                self.registry.update(&certificate_key(name, host), Certificate::supersede).await;
+        for host in http.names() {
+            let key = certificate_key(certificate_owner(&view, name, host), host);
+            let marked = self.registry.update(&key, Certificate::supersede).await;
             marked.map_err(|error| self.failed(host.as_str(), &error))?;
         }
         self.done(name, "renews", None).await
@@ -364,7 +364,7 @@ fn retry_note(view: &View, next: &Definition) -> Option<String> {
 
 /// Warns that a name is given up that was served while its successor had no certificate.
 fn former_note(view: &View, next: &Definition) -> Option<String> {
-    let is_kept = |host| next.http.as_ref().is_some_and(|it| it.host.contains(host));
+    let is_kept = |host| next.http.as_ref().is_some_and(|it| it.names().any(|own| own == host));
     let (_, host) = former_hosts(view, &next.name).into_iter().find(|(_, host)| !is_kept(*host))?;
     (view.app(&next.name)?.definition != *next)
         .then(|| format!("{host} is no longer served: to keep it, add it to `http.host`"))

@@ -8,7 +8,7 @@ use quorate_core::apps::jobs::{Outcome, Run};
 use quorate_core::apps::placement::followed_to;
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
-use quorate_core::apps::routing::former_hosts;
+use quorate_core::apps::routing::{certificate, former_hosts};
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};
@@ -32,17 +32,18 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         ..DeploymentDoc::default()
     };
     for (http, host) in
-        definition.http.iter().flat_map(|http| http.host.iter().map(move |host| (http, host)))
+        definition.http.iter().flat_map(|http| http.names().map(move |host| (http, host)))
     {
         let secure = port(|it| it.https).filter(|_| http.https);
-        doc.urls.extend(match (secure, port(|it| it.http)) {
-            (Some(443), _) => Some(format!("https://{host}")),
-            (Some(port), _) => Some(format!("https://{host}:{port}")),
-            (None, Some(80)) => Some(format!("http://{host}")),
-            (None, port) => port.map(|port| format!("http://{host}:{port}")),
-        });
-        let validity =
-            records.certificates.get(&(name.clone(), host.clone())).and_then(|it| it.validity_ms);
+        let path = http.path.first().map_or("", |it| it.as_str());
+        let url = match (secure, port(|it| it.http)) {
+            (Some(443), _) => Some(format!("https://{host}{path}")),
+            (Some(port), _) => Some(format!("https://{host}:{port}{path}")),
+            (None, Some(80)) => Some(format!("http://{host}{path}")),
+            (None, port) => port.map(|port| format!("http://{host}:{port}{path}")),
+        };
+        doc.urls.extend(url.filter(|_| http.host.contains(host)));
+        let validity = certificate(view, name, host).and_then(|it| it.validity_ms);
         doc.certificates.extend(secure.map(|_| CertificateDoc {
             host: host.to_string(),
             expires_ms: validity.map(|(_, to)| to),
@@ -136,8 +137,7 @@ pub(super) fn warnings(
         }));
     }
     for CertificateDoc { host, .. } in &doc.certificates {
-        let record =
-            host.parse().ok().and_then(|host| records.certificates.get(&(name.clone(), host)));
+        let record = host.parse().ok().and_then(|host| certificate(view, name, &host));
         all.extend(
             record
                 .and_then(certificate_problem)

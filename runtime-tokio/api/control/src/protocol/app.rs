@@ -21,6 +21,7 @@ use super::deploy::{
 };
 use super::properties::{Confirmation, Effect, Properties, change, read};
 use super::tagged::tagged;
+use super::traffic::{AccessDoc, TrafficDoc};
 
 /// A request about applications.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -83,6 +84,17 @@ pub enum AppAsk {
     /// Returns the processor time and memory of each ready instance.
     Usage {
         name: Name,
+    },
+    /// Returns the rate, the errors and the latency of an application's requests through every ingress.
+    Traffic {
+        name: Name,
+    },
+    /// Returns the last requests of an application, from the ingress of `node` or else from all.
+    AccessLog {
+        name: Name,
+        lines: u64,
+        node: Option<String>,
+        follow: bool,
     },
     /// Returns the owner of a key in a ring.
     Owner {
@@ -240,6 +252,8 @@ impl AppAsk {
             | AppAsk::History { .. }
             | AppAsk::Explain { .. }
             | AppAsk::Usage { .. }
+            | AppAsk::Traffic { .. }
+            | AppAsk::AccessLog { .. }
             | AppAsk::Owner { .. }
             | AppAsk::Logs { .. }
             | AppAsk::Rebalance { dry_run: true }
@@ -406,6 +420,18 @@ tagged! { "answer", JsonSchema
             /// The samples of each service of a stack.
             #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
             services: BTreeMap<String, Vec<UsageDoc>>,
+        },
+        Traffic(TrafficDoc),
+        /// A request that the ingress of `node` has served.
+        Access {
+            node: String,
+            #[serde(flatten)]
+            entry: Box<AccessDoc>,
+        },
+        /// Some requests that the ingress of `node` has served are not shown.
+        AccessGap {
+            node: String,
+            note: String,
         },
         /// A command has started beside the program on `node`.
         Executing {

@@ -23,6 +23,17 @@ pub(super) fn export(out: &mut Exposition, state: &Front, names_apps: bool) {
             out.sample(&[("app", app.as_str()), ("status", class)], count.load(Relaxed));
         }
     }
+    out.histogram("quorate_ingress_latency_seconds", "Time until a response of the ingress begins");
+    for (app, traffic) in &apps {
+        out.durations(&[("app", app.as_str())], &traffic.latency());
+    }
+    out.counter(
+        "quorate_ingress_dropped_log_entries_total",
+        "Entries of the access log that could not be written to disk",
+    );
+    for (app, traffic) in &apps {
+        out.sample(&[("app", app.as_str())], traffic.log.dropped.load(Relaxed));
+    }
     out.gauge("quorate_ingress_held_requests", "Requests that are waiting for a ready instance");
     apps.iter()
         .for_each(|(app, it)| _ = out.sample(&[("app", app.as_str())], it.held.load(Relaxed)));

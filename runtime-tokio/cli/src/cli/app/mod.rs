@@ -7,6 +7,7 @@ pub(super) mod import;
 pub(super) mod init;
 pub(super) mod print;
 pub(super) mod secret;
+pub(super) mod traffic;
 pub(super) mod volume;
 
 use std::path::PathBuf;

@@ -41,10 +41,21 @@ pub(super) fn ingress(found: &mut Resolver<'_>) -> Result<Option<ingress::Option
     let address = |given: Option<String>, port: u16| {
         given.or_else(|| is_on.then(|| format!("[::]:{port}"))).filter(|address| address != OFF)
     };
+    let key_id = found.optional(&table::ACME_EAB_KEY_ID)?;
+    let key_file = found.path(&table::ACME_EAB_KEY_FILE);
+    if key_id.is_some() != key_file.is_some() {
+        return usage(
+            "an external account binding needs both acme_eab_key_id and acme_eab_key_file"
+                .to_owned(),
+        );
+    }
     let options = ingress::Options {
         http: address(found.optional(&table::INGRESS_HTTP)?, 80),
         https: address(found.optional(&table::INGRESS_HTTPS)?, 443),
         proxies: found.all(&table::INGRESS_PROXIES)?,
+        proxy_headers: found.all(&table::INGRESS_PROXY_HEADERS)?,
+        proxy_protocol: found.all(&table::INGRESS_PROXY_PROTOCOL)?,
+        acme_binding: key_id.zip(key_file),
         acme_directory: found.one(&table::ACME_DIRECTORY)?,
         acme_ca: found.path(&table::ACME_CA),
         acme_email: found.optional(&table::ACME_EMAIL)?,

@@ -78,12 +78,20 @@ settings! {
     INGRESS_HTTPS: String = single("ADDR", values::host_and_port_or_off);
     /// Believe the X-Forwarded-For and X-Forwarded-Proto of this load balancer's address or network (repeatable)
     INGRESS_PROXIES: ipnet::IpNet = list("NETWORK", values::network).flag("ingress-proxy");
+    /// Also pass on this header of an --ingress-proxy, such as X-Forwarded-User (repeatable)
+    INGRESS_PROXY_HEADERS: String = list("NAME", values::header_name).flag("ingress-proxy-header");
+    /// Expect the PROXY protocol, version 1 or 2, from this load balancer's address or network (repeatable)
+    INGRESS_PROXY_PROTOCOL: ipnet::IpNet = list("NETWORK", values::network);
     /// Order certificates from this ACME server, and so accept its terms of service
     ACME_DIRECTORY: String = single("URL", values::https_url).default("https://acme-v02.api.letsencrypt.org/directory");
     /// Verify the certificate of --acme-directory with the authorities in this PEM file
     ACME_CA: PathBuf = path("FILE");
     /// The contact address of the ACME account
     ACME_EMAIL: String = single("ADDRESS", values::text);
+    /// The key ID of an external account binding, which some certificate authorities require
+    ACME_EAB_KEY_ID: String = single("ID", values::text).requires("acme_eab_key_file");
+    /// File with the HMAC key of that binding, in base64url as the authority shows it
+    ACME_EAB_KEY_FILE: PathBuf = path("FILE").requires("acme_eab_key_id");
     /// Discover members on the same LAN automatically, even if their addresses change
     LAN: bool = switch();
     /// Serve DNS for service discovery at this address [default: off]

@@ -215,6 +215,13 @@ pub(super) fn network(text: &str) -> Result<ipnet::IpNet, Failure> {
         .map_err(|_| Failure::usage("expected an address or a network, such as 10.0.0.0/24"))
 }
 
+pub(super) fn header_name(text: &str) -> Result<String, Failure> {
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        return Err(Failure::usage("expected the name of a header, such as X-Forwarded-User"));
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
 pub(super) fn https_url(text: &str) -> Result<String, Failure> {
     if text.contains('@') {
         return Err(Failure::usage(

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use quorate_core::apps::ingress::Destination;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_programs::probe::Probe;
@@ -79,25 +80,30 @@ impl Instances {
         app: &Name,
         listen: Option<u16>,
     ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
-        if node == self.node.id() {
-            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, listen, false).await;
-        }
-        let stream = self.request(node, Request::Connect(app.clone(), listen), TIMEOUT).await?;
-        Ok((Box::new(stream), Guard(None)))
+        self.connect_to(node, app, &listen.map_or(Destination::Http, Destination::Tcp), false).await
     }
 
-    /// Connects to the HTTP port of a program with volumes, for requests that change nothing. Their
-    /// responses do not wait for the volumes.
+    /// Like [`connect`](Self::connect), for any destination. With `is_read_only` the connection is for
+    /// requests that change nothing, whose responses do not wait for the program's volumes.
     #[doc(hidden)]
-    pub async fn connect_read_only(
+    pub async fn connect_to(
         &self,
         node: NodeId,
         app: &Name,
+        to: &Destination,
+        is_read_only: bool,
     ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
         if node == self.node.id() {
-            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, None, true).await;
+            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, to, is_read_only)
+                .await;
         }
-        let stream = self.request(node, Request::ConnectReadOnly(app.clone()), TIMEOUT).await?;
+        // Earlier versions know only the first request.
+        let request = match (to, is_read_only) {
+            (Destination::Http, false) => Request::Connect(app.clone(), None),
+            (Destination::Tcp(listen), false) => Request::Connect(app.clone(), Some(*listen)),
+            _ => Request::ConnectTo(app.clone(), to.clone(), is_read_only),
+        };
+        let stream = self.request(node, request, TIMEOUT).await?;
         Ok((Box::new(stream), Guard(None)))
     }
 
@@ -111,20 +117,20 @@ impl Instances {
 async fn connect(
     apps: &Apps,
     app: &Name,
-    listen: Option<u16>,
+    to: &Destination,
     is_read_only: bool,
 ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
     let (served, guard) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
-    let port = served.definition.forwarded_port(listen).ok_or(Refusal::NotReady)?;
+    let (service, port) = served.definition.locate(to).ok_or(Refusal::NotReady)?;
     let probe = Probe::of_app(&served.definition, apps.node.address());
-    let probe = served.program.aim(probe, &served.definition, listen);
+    let probe = served.program.aim(probe, service);
     let connected = timeout(TIMEOUT, probe.connect_tcp(port)).await.map_err(io::Error::from)?;
     let stream = connected.map_err(|error| Refusal::Failed(error.to_string()))?;
     stream.set_nodelay(true)?;
-    let (stream, guard): (Box<dyn Duplex>, _) = match listen {
-        None => (Box::new(HttpStream(stream)), Guard(Some(guard))),
+    let (stream, guard): (Box<dyn Duplex>, _) = match to {
         // Only the program knows when a plain TCP connection is between two requests.
-        Some(_) => (Box::new(stream), Guard(None)),
+        Destination::Tcp(_) => (Box::new(stream), Guard(None)),
+        _ => (Box::new(HttpStream(stream)), Guard(Some(guard))),
     };
     Ok(match served.program.barrier.filter(|_| served.definition.syncs_replies(is_read_only)) {
         Some(barrier) => (Box::new(Synced::new(stream, move || barrier.pass())), guard),
@@ -135,11 +141,11 @@ async fn connect(
 pub(super) async fn serve(
     apps: &Apps,
     app: &Name,
-    listen: Option<u16>,
+    to: &Destination,
     is_read_only: bool,
     mut stream: Stream,
 ) -> io::Result<()> {
-    let connected = connect(apps, app, listen, is_read_only).await;
+    let connected = connect(apps, app, to, is_read_only).await;
     send_verdict(&mut stream, connected.as_ref().map(drop)).await?;
     let Ok((mut program, _guard)) = connected else { return Ok(()) };
     copy_bidirectional(&mut stream, &mut program).await.map(drop)

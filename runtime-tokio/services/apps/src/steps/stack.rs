@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::ingress::Destination;
 use quorate_core::apps::stack::health::{Judge, Verdict, services};
 use quorate_core::apps::stack::{OUTPUT_NAME, VOLUME};
 use quorate_core::apps::words::{Name, Span};
@@ -242,11 +243,10 @@ impl Checks {
         Duration::from_millis(self.definition.check.within.0)
     }
 
-    /// Checks that something listens on the port for the ingress's TCP port `listen`, or else for HTTP.
-    async fn connect(&self, listen: Option<u16>) -> Result<(), Unhealthy> {
-        let Some(port) = self.definition.forwarded_port(listen) else { return Ok(()) };
-        let probe =
-            self.program.aim(Probe::of_app(&self.definition, None), &self.definition, listen);
+    /// Checks that something listens at a destination of the ingress.
+    async fn connect(&self, to: &Destination) -> Result<(), Unhealthy> {
+        let Some((service, port)) = self.definition.locate(to) else { return Ok(()) };
+        let probe = self.program.aim(Probe::of_app(&self.definition, None), service);
         let connected = timeout(self.within(), probe.connect_tcp(port)).await;
         connected.map_err(|_| Unhealthy::Timeout(port))??;
         Ok(())
@@ -255,7 +255,8 @@ impl Checks {
     /// With `is_strict`, a site must answer a request even if it has no check of its own.
     async fn probe(&self, is_strict: bool) -> Result<(), Unhealthy> {
         let probe = if is_strict { Probe::of_trial } else { Probe::of_app };
-        let mut probe = self.program.aim(probe(&self.definition, None), &self.definition, None);
+        let web = self.definition.stack.as_ref().and_then(|it| it.web.as_ref());
+        let mut probe = self.program.aim(probe(&self.definition, None), web);
         Ok(probe.check(self.within()).await?)
     }
 
@@ -294,9 +295,8 @@ impl Checks {
     }
 
     async fn check_ports(&self) -> Result<(), Unhealthy> {
-        for listen in [None].into_iter().chain(self.definition.tcp.iter().map(|it| Some(it.listen)))
-        {
-            self.connect(listen).await?;
+        for to in self.definition.destinations() {
+            self.connect(&to).await?;
         }
         Ok(())
     }

@@ -40,7 +40,10 @@ pub(super) fn check(
     let is_known =
         stack.options.get(DIRECTORIES).is_some_and(|it| it.contains(&fingerprint(directory)));
     let is_same = match earlier.http.as_ref().zip(next.http.as_ref()).filter(|_| names_host) {
-        Some((old, new)) => old.host.iter().any(|host| new.host.contains(host)),
+        // Several projects can share a host name, each under its own path.
+        Some((old, new)) => {
+            old.names().any(|host| new.host.contains(host)) && (is_known || old.path == new.path)
+        }
         None => is_known,
     };
     if is_same {
