@@ -65,7 +65,7 @@ Exit codes (`lock` and `leader --run` exit with their command's code):
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("QUORATE_BUILD"), ")");
 
-/// Replicated key-value stores, consensus and application failover in one binary.
+/// Your program, or your Compose file, survives a dead machine with its data.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "quorate", version = VERSION, after_help = AFTER_HELP, max_term_width = 100)]
 pub(super) struct Cli {

@@ -13,9 +13,10 @@ use super::args::Cli;
 
 /// The top-level commands, by heading. A name without a command is skipped.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["dev", "demo", "up", "init", "config"]),
-    ("Servers", &["setup", "server", "context"]),
-    ("Node status", &["status", "console", "doctor", "scrub", "peers", "id", "audit"]),
+    ("Getting started", &["setup", "deploy", "status", "console", "dev"]),
+    ("Applications", &["app", "secret", "node", "zone", "service", "event", "rollout"]),
+    ("Servers and nodes", &["server", "context", "up", "init", "config"]),
+    ("Diagnosis", &["doctor", "scrub", "peers", "id", "audit"]),
     (
         "Mesh membership and access",
         &["invite", "join", "join-token", "remove", "name", "key", "token"],
@@ -32,8 +33,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Consensus (strongly consistent)",
         &["cluster", "etcd", "reg", "lock", "leader", "wait-leader", "stepdown"],
     ),
-    ("Applications", &["deploy", "app", "secret", "node", "zone", "service", "event", "rollout"]),
-    ("Tools", &["shell", "completions", "debug", "sim"]),
+    ("Tools", &["demo", "shell", "completions", "debug", "sim"]),
 ];
 
 /// Commands that people know from other tools, and what to use instead.
