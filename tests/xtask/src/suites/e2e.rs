@@ -49,8 +49,8 @@ pub(crate) fn access(cx: &Context) -> Result {
 
 /// The promises of the manual that no other suite checks.
 pub(crate) fn promises(cx: &Context) -> Result {
-    let programs = ["sqlite3", "openssl", "node", "flock"];
-    tools::programs(cx, &programs, "sqlite3 openssl nodejs util-linux")?;
+    let programs = ["sqlite3", "openssl", "node", "flock", "faketime"];
+    tools::programs(cx, &programs, "sqlite3 openssl nodejs util-linux faketime")?;
     cx.sh.set_var("PATH", tools::etcd(cx, false)?);
     let tests = cmd!(cx.sh, "python3 -m unittest discover -v -s tests/e2e/promises");
     Ok(tests.args(&cx.input.args).env("QUORATE", cx.binary()?).run()?)
