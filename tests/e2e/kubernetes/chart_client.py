@@ -23,7 +23,7 @@ class Writer(threading.Thread):
         # The node's own answer during a change of leader.
         self.unavailable = 0
         self.failures: list[str] = []
-        self._address = address
+        self.address = address
         self._headers = {"Authorization": f"Bearer {token}"}
         self._route = route
 
@@ -37,7 +37,7 @@ class Writer(threading.Thread):
             time.sleep(PAUSE_S)
 
     def _put(self, key: str) -> None:
-        with closing(HTTPConnection(self._address, PORT, timeout=TIMEOUT_S)) as connection:
+        with closing(HTTPConnection(self.address, PORT, timeout=TIMEOUT_S)) as connection:
             connection.request("PUT", f"{self._route}/{key}", key, self._headers)
             response = connection.getresponse()
             text = response.read().decode()

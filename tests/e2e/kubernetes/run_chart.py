@@ -52,6 +52,9 @@ class Release:
         self.helm("upgrade", "--reuse-values", f"--set=replicas={replicas}")
         self.replicas = replicas
 
+    def address(self) -> str:
+        return str(self.kube.get("service", NAME)["spec"]["clusterIP"])
+
     def pods(self) -> list[str]:
         return [f"{NAME}-{number}" for number in range(self.replicas)]
 
@@ -137,9 +140,8 @@ def three_pods_form_a_cluster(release: Release) -> None:
     release.check()
     token = release.quorate(release.pods()[0], "token", "create", "client").strip()
     until("all have the token", lambda: all("client" in release.quorate(it, "token", "list") for it in release.pods()))
-    address = release.kube.get("service", NAME)["spec"]["clusterIP"]
     for route in KINDS:
-        release.writers[route] = Writer(address, token, route)
+        release.writers[route] = Writer(release.address(), token, route)
         release.writers[route].start()
     release.check()
 
@@ -233,6 +235,8 @@ def the_founder_is_replaced_after_losing_its_volume(release: Release) -> None:
 def a_new_installation_finds_the_data(release: Release) -> None:
     release.kube.helm("uninstall", NAME, "--cascade=foreground", "--wait")
     release.helm("install", f"--set=replicas={release.replicas}")
+    for writer in release.writers.values():
+        writer.address = release.address()
     release.check()
 
 

@@ -56,6 +56,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("mobile",         Nightly, Timing, clients::mobile,        "BINARY [TEST...]"),
     suite("deployment",     Nightly, Timing, deployment::operators,  ""),
     suite("packaging",      Nightly, Timing, deployment::packaging,  "BINARY [--previous OLD] [CHECK...]"),
+    suite("kubernetes",     Nightly, Timing, deployment::kubernetes, "BINARY [--previous OLD]"),
     suite("coverage",       Nightly, Timing, audit::coverage,        ""),
     suite("fuzz",           Nightly, Timing, rust::fuzz,             "[SECONDS [TARGET...]]"),
     suite("seeds",          Nightly, Timing, seeds::campaign,        "BINARY [OPTION...]"),

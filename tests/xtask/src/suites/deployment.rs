@@ -1,5 +1,7 @@
 //! The binary beside operators' tools, and its packages.
 
+use std::path::PathBuf;
+
 use xshell::cmd;
 
 use crate::context::{Context, existing};
@@ -61,16 +63,8 @@ pub(crate) fn packaging(cx: &Context) -> Result {
         unshare --mount --net --pid --fork --kill-child --mount-proc bash "$0""#;
     let sh = &cx.sh;
     let args = cx.args_or(&[]);
-    let (previous, checks) = match args.as_slice() {
-        ["--previous", old, checks @ ..] => (existing(old)?, checks),
-        checks => match sh.var("QUORATE_PREVIOUS") {
-            Ok(old) => (existing(&old)?, checks),
-            Err(_) => {
-                not_run("upgrades from a release, whose binary must be in QUORATE_PREVIOUS");
-                (Default::default(), checks)
-            }
-        },
-    };
+    let (previous, checks) = previous_release(cx, &args)?;
+    let previous = previous.unwrap_or_default();
     if let Some(unknown) = checks.iter().find(|check| !CHECKS.contains(check)) {
         return Err(Error::Usage(format!("there is no check `{unknown}`: use {CHECKS:?}")));
     }
@@ -94,4 +88,42 @@ pub(crate) fn packaging(cx: &Context) -> Result {
         sh.remove_path(work)?;
     }
     Ok(())
+}
+
+/// The Helm chart under a kubelet.
+pub(crate) fn kubernetes(cx: &Context) -> Result {
+    const DEBIAN: &str = "buildah busybox-static ca-certificates containerd \
+        containernetworking-plugins iproute2 iptables openssl runc";
+    const CONDA: &str =
+        "coredns etcd kubernetes-client=1.34.3 kubernetes-helm kubernetes-server=1.34.3";
+    let sh = &cx.sh;
+    let args = cx.args_or(&[]);
+    let (previous, []) = previous_release(cx, &args)? else {
+        return Err(Error::Usage("the only option is `--previous OLD`".into()));
+    };
+    let obstacle = cmd!(sh, "python3 tests/e2e/kubernetes/kube_sandbox.py").read()?;
+    tools::require(obstacle.is_empty(), &obstacle)?;
+    tools::debian(cx, DEBIAN)?;
+    let conda = tools::conda(cx, "kubernetes", CONDA)?;
+    let binary = cx.scratch.join("quorate");
+    sh.copy_file(cx.binary()?, &binary)?;
+    cmd!(sh, "strip {binary}").run()?;
+    sh.set_var("PATH", format!("{}/bin:{}", conda.display(), sh.var("PATH")?));
+    let previous = previous.as_ref().unwrap_or(&binary);
+    Ok(cmd!(sh, "python3 tests/e2e/kubernetes/run_chart.py {previous} {binary}").run()?)
+}
+
+/// Returns the binary of `--previous` or `QUORATE_PREVIOUS`, and the other arguments.
+fn previous_release<'a>(
+    cx: &Context,
+    args: &'a [&'a str],
+) -> Result<(Option<PathBuf>, &'a [&'a str])> {
+    if let ["--previous", old, others @ ..] = args {
+        return Ok((Some(existing(old)?), others));
+    }
+    let Ok(old) = cx.sh.var("QUORATE_PREVIOUS") else {
+        not_run("upgrades from a release, whose binary must be in QUORATE_PREVIOUS");
+        return Ok((None, args));
+    };
+    Ok((Some(existing(old)?), args))
 }
