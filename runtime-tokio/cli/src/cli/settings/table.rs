@@ -32,7 +32,7 @@ settings! {
     NODE_NAME: String = single("NAME", values::node_name);
     /// Take no name after `quorate invite` or `quorate join`
     NO_AUTO_NAME: bool = switch();
-    /// The address of the HTTP API, status page and metrics; port 0 picks a free port, `off` disables HTTP
+    /// The address of the HTTP API, console and metrics; port 0 picks a free port, `off` disables HTTP
     HTTP: String = single("ADDR", values::host_and_port_or_off).default("127.0.0.1:4480");
     /// HTTP authentication: with `owner`, the node's user and root on this machine need no access token; with
     /// `token`, every client needs one
