@@ -8,11 +8,11 @@ from pathlib import Path
 
 def serve_grpc(port: int) -> None:
     """Health checks have a plain call and a stream of answers, and reflection streams in both directions."""
-    import grpc  # type: ignore
+    from grpc import server as new_server  # type: ignore
     from grpc_health.v1 import health, health_pb2_grpc  # type: ignore
     from grpc_reflection.v1alpha import reflection  # type: ignore
 
-    server = grpc.server(ThreadPoolExecutor(32))
+    server = new_server(ThreadPoolExecutor(32))
     health_pb2_grpc.add_HealthServicer_to_server(health.HealthServicer(), server)
     reflection.enable_server_reflection([health.SERVICE_NAME, reflection.SERVICE_NAME], server)
     server.add_insecure_port(f"127.0.0.1:{port}")

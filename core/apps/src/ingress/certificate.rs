@@ -109,7 +109,9 @@ impl Certificate {
         // A longer wait was written by a wrong clock.
         let waits = (1..=2 * INQUIRY_MS.1).contains(&self.next_inquiry_ms.saturating_sub(now_ms));
         let is_in_use = self.validity_ms.is_some_and(|it| is_current(it, now_ms));
-        let is_due = !waits && is_in_use && !self.is_claimed;
+        // A claim outlasts its order if its node has crashed after storing the certificate.
+        let is_ordering = self.is_claimed && now_ms < self.next_order_ms;
+        let is_due = !waits && is_in_use && !is_ordering;
         if is_due {
             self.next_inquiry_ms = now_ms + UNANSWERED_INQUIRY_MS;
         }

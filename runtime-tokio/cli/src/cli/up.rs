@@ -246,8 +246,7 @@ impl StartConfig<'_> {
         let StartConfig { opened, options, recorder, settings, bucket, set } = self;
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
         let rooms = options.rooms.clone();
-        let telling =
-            AbortOnDropHandle::new(task::spawn(report_startup_progress(progress.clone())));
+        let telling = background(report_startup_progress(progress.clone()));
         let started = Node::start_recording(opened, options, progress, recorder).await;
         drop(telling);
         let (node, running) = started.map_err(|error| store_failure(data, error))?;
@@ -265,9 +264,8 @@ impl StartConfig<'_> {
         let started = Stores::start(host).await;
         let (stores, storing) = started.map_err(|error| stores_failure(&error))?;
         let host = mirror::Host { node: node.clone(), data, seed, rooms: rooms.clone() };
-        let started =
-            Mirror::start_with_read_priority(set.mirror, bucket, set.mirror_read_priority, host)
-                .await;
+        let priority = set.mirror_read_priority;
+        let started = Mirror::start_with_read_priority(set.mirror, bucket, priority, host).await;
         let (mirror, mirroring) = started.map_err(|error| mirror_failure(&error))?;
         mirror.include(stores.clone());
         let noted = address::write(data, node.address());
@@ -292,7 +290,7 @@ impl StartConfig<'_> {
                 streams.clone(),
                 apps.as_ref().map(RunningApps::handle),
             ),
-            _secrets: AbortOnDropHandle::new(task::spawn(Secrets::new(&node).share(needs_secrets))),
+            _secrets: background(Secrets::new(&node).share(needs_secrets)),
             node,
             running,
             rollout,
@@ -314,6 +312,13 @@ impl StartConfig<'_> {
         };
         Ok(whole)
     }
+}
+
+/// Starts a task that ends when its handle is dropped.
+fn background<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> AbortOnDropHandle<T> {
+    AbortOnDropHandle::new(task::spawn(work))
 }
 
 /// Applies the settings that a running node takes. Returns the client of a registry in etcd, if it has one.
@@ -344,18 +349,15 @@ impl Daemon {
         signals: &mut StopSignals,
         (server, listener, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
-        let backing_up = AbortOnDropHandle::new(task::spawn(backup::serve(self.hosted(data))));
-        let auditing = audit::serve(self.hosted(data), audit_keep);
-        let auditing = AbortOnDropHandle::new(task::spawn(auditing));
-        let reporting = quorate_control::serve_health(self.hosted(data));
-        let reporting = AbortOnDropHandle::new(task::spawn(reporting));
-        let restoring = quorate_control::serve_restores(self.hosted(data));
-        let restoring = AbortOnDropHandle::new(task::spawn(restoring));
+        let backing_up = background(backup::serve(self.hosted(data)));
+        let auditing = background(audit::serve(self.hosted(data), audit_keep));
+        let reporting = background(quorate_control::serve_health(self.hosted(data)));
+        let restoring = background(quorate_control::serve_restores(self.hosted(data)));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
-            AbortOnDropHandle::new(task::spawn(apps.handle().trace_moves(moves)))
+            background(apps.handle().trace_moves(moves))
         });
-        let mut scrubbing = AbortOnDropHandle::new(task::spawn(scrub::serve(self.hosted(data))));
+        let mut scrubbing = background(scrub::serve(self.hosted(data)));
         let joining = joining::run(self.hosted(data), self.joining.clone());
         let duplicated = address::watch_for_original(self.hosted(data), original);
         let Daemon { running, mut rollout, mut mirroring, storing, stores, node, .. } = self;

@@ -43,7 +43,7 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             certificate.on_issued((now_ms, now_ms + VALIDITY_MS), now_ms);
             certificate.directory = Some("staging".into());
             certificate.retry_now();
-            let (directory, wait_ms) = rng.any(&[("staging", VALIDITY_MS * 2 / 3), ("other", 0)]);
+            let (directory, wait_ms) = rng.any(&[("staging", VALIDITY_MS / 2), ("other", 0)]);
             certificate.require_directory(directory);
             window = now_ms + wait_ms..=now_ms + wait_ms;
             failures.clear();

@@ -82,7 +82,7 @@ impl Instances {
             }));
         }
         // The node is stopping, and the ingress still has requests to finish.
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     async fn ask_ingress<T: DeserializeOwned>(
