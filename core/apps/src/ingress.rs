@@ -138,13 +138,40 @@ impl Http {
         used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
     }
 
-    /// Returns each path that it serves, with its destination and whether the path is stripped.
-    pub(crate) fn paths(&self) -> impl Iterator<Item = (PathPrefix, Destination, bool)> {
+    /// Returns each path that it serves.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = ServedPath<'_>> {
         let everything = self.path.is_empty().then(PathPrefix::default);
-        let own = self.path.iter().cloned().chain(everything);
-        let routes =
-            self.routes.iter().map(|it| (it.path.clone(), it.destination(), it.strip_path));
-        own.map(|path| (path, Destination::Http, self.strip_path)).chain(routes)
+        let own = self.path.iter().cloned().chain(everything).map(|path| (path, None));
+        let routes = self.routes.iter().map(|it| (it.path.clone(), Some(it)));
+        own.chain(routes).map(|(path, route)| {
+            let strips = route.map_or(self.strip_path, |it| it.strip_path);
+            ServedPath { stripped: strips.then(|| path.clone()), path, route }
+        })
+    }
+
+    /// Returns the longest of its paths that covers `path`.
+    pub(crate) fn serving(&self, path: &PathPrefix) -> Option<ServedPath<'_>> {
+        let covering = self.paths().filter(|it| it.path.rest_of(path.as_str()).is_some());
+        covering.max_by_key(|it| it.path.as_str().len())
+    }
+}
+
+/// An entry of `http.path` or of `http.routes`.
+pub(crate) struct ServedPath<'a> {
+    pub(crate) path: PathPrefix,
+    /// The prefix that the program does not receive.
+    pub(crate) stripped: Option<PathPrefix>,
+    pub(crate) route: Option<&'a PathRoute>,
+}
+
+impl ServedPath<'_> {
+    pub(crate) fn destination(&self) -> Destination {
+        match self.route {
+            Some(_) => {
+                Destination::Path { path: self.path.clone(), stripped: self.stripped.clone() }
+            }
+            None => Destination::Http,
+        }
     }
 }
 
@@ -166,12 +193,6 @@ pub struct PathRoute {
     pub strip_path: bool,
 }
 
-impl PathRoute {
-    pub(crate) fn destination(&self) -> Destination {
-        Destination::Route { service: self.service.clone(), port: self.port }
-    }
-}
-
 /// One of an instance's ports to which the ingress connects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -180,12 +201,12 @@ pub enum Destination {
     Http,
     /// That of the entry in `tcp` which has this `listen`.
     Tcp(u16),
-    /// That of an entry in `http.routes`.
-    Route {
-        /// The entry's service.
-        service: Option<String>,
-        /// The entry's port.
-        port: u16,
+    /// The one at which the instance serves a path. During an update, that differs between instances.
+    Path {
+        /// The path.
+        path: PathPrefix,
+        /// The prefix that the ingress has removed from the request.
+        stripped: Option<PathPrefix>,
     },
 }
 

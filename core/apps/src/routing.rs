@@ -51,7 +51,8 @@ impl Definition {
 
     /// Returns everything to which the ingress connects.
     pub fn destinations(&self) -> impl Iterator<Item = Destination> {
-        let routes = self.http.iter().flat_map(|http| &http.routes).map(|it| it.destination());
+        let paths = self.http.iter().flat_map(Http::paths);
+        let routes = paths.filter(|it| it.route.is_some()).map(|it| it.destination());
         let tcp = self.tcp.iter().map(|tcp| Destination::Tcp(tcp.listen));
         self.http.iter().map(|_| Destination::Http).chain(routes).chain(tcp)
     }
@@ -64,10 +65,14 @@ impl Definition {
         let listen = match destination {
             Destination::Http => None,
             Destination::Tcp(listen) => Some(*listen),
-            Destination::Route { .. } => {
-                let routes = &self.http.as_ref()?.routes;
-                let route = routes.iter().find(|it| it.destination() == *destination)?;
-                return Some((route.service.as_ref().or(service(None)), route.port));
+            Destination::Path { path, stripped } => {
+                // With another prefix removed, the request would name another page.
+                let served =
+                    self.http.as_ref()?.serving(path).filter(|it| it.stripped == *stripped)?;
+                if let Some(route) = served.route {
+                    return Some((route.service.as_ref().or(service(None)), route.port));
+                }
+                None
             }
         };
         Some((service(listen), self.forwarded_port(listen)?))
@@ -126,7 +131,7 @@ impl Definition {
             return Err(Wrong("`http.strip_path` needs a `path`, as in \"/blog\"".into()));
         }
         let mut seen = BTreeSet::new();
-        if let Some((path, ..)) = http.paths().find(|(path, ..)| !seen.insert(path.clone())) {
+        if let Some(path) = http.paths().map(|it| it.path).find(|path| !seen.insert(path.clone())) {
             return Err(Wrong(format!("`http`: the path {path} has two destinations: remove one")));
         }
         for service in http.routes.iter().filter_map(|it| it.service.as_deref()) {
@@ -221,8 +226,8 @@ fn shared_address<'a>(
 ) -> Option<(&'a HostName, PathPrefix)> {
     let (one, other) = one.http.as_ref().zip(other.http.as_ref())?;
     let host = other.names().find(|host| one.names().any(|own| own == *host))?;
-    let (path, ..) = other.paths().find(|(path, ..)| one.paths().any(|(own, ..)| own == *path))?;
-    Some((host, path))
+    let shared = other.paths().find(|it| one.paths().any(|own| own.path == it.path))?;
+    Some((host, shared.path))
 }
 
 /// Checks that no other application has one of the host names or ports of `definition`. A version

@@ -71,12 +71,12 @@ def survivor(site: Site, primary: Node) -> Node:
     return next(node for node in site.nodes if node is not primary)
 
 
-def curl(site: Site, node: Node, url: str, *flags: object) -> str:
+def curl(site: Site, node: Node, url: str, *flags: object, timeout_s: int = PATIENCE_S) -> str:
     """Requests `url` from the ingress of `node`, whose ports stand for 80 and 443."""
     routes = [f"{old}:{site.ip(node)}:{new}" for old, new in ((":80", site.http), (":443", site.https), (":", ""))]
     trust = ["--cacert", site.directory / "root.pem"] if (site.directory / "root.pem").exists() else []
     connect = [word for route in routes for word in ("--connect-to", route)]
-    return run("curl", "-sS", "--noproxy", "*", "--path-as-is", *connect, *trust, *flags, url, timeout=PATIENCE_S)
+    return run("curl", "-sS", "--noproxy", "*", "--path-as-is", *connect, *trust, *flags, url, timeout=timeout_s)
 
 
 def raw(site: Site, node: Node, request: str) -> bytes:
@@ -135,7 +135,9 @@ def paths_and_redirects_share_a_name_and_its_certificate(new_site: NewSite) -> N
     primary.start()
     # The other application takes over the certificate's record, and orders nothing.
     site.running().retry("app", "remove", "blog")
-    eventually("it is recorded", lambda: all(it["expires_ms"] for it in site.status("site")["certificates"]))
+    eventually(
+        "it is recorded", lambda: all(it["expires_ms"] for it in site.status("site")["deployment"]["certificates"])
+    )
     assert issued(site) == 2
 
 
@@ -170,6 +172,7 @@ def grpc_has_streams_and_trailers(new_site: NewSite) -> None:
             "grpcurl", "-plaintext", "-authority", HOST, f"{site.ip(node)}:{site.http}", f"{HEALTH}/Check"
         )
     entry = survivor(site, primary)
+    run(sys.executable, Path(__file__).with_name("streams.py"), "cancel", f"{site.ip(entry)}:{site.http}", HOST)
     stream = watch(entry, "deploy.log")
     # Its trial asks for a page, which a server with only HTTP/2 cannot give.
     entry.run("deploy", define(site, "rpc", command, http, "2"))
@@ -180,7 +183,7 @@ def grpc_has_streams_and_trailers(new_site: NewSite) -> None:
     primary.kill()
     await_unavailable(stream)
     assert "SERVING" in run(*call(entry, f"{HEALTH}/Check"), timeout=PATIENCE_S)
-    statuses = {it.get("grpc_status") for it in entry.documents("app", "logs", "rpc", "--access")}
+    statuses = {it.get("grpc_status") for it in entry.documents("app", "logs", "rpc", "--access", "--lines", "5000")}
     assert {0, 5, 14} <= statuses, statuses
 
 
@@ -198,11 +201,16 @@ def the_access_log_has_every_request_and_no_credentials(new_site: NewSite) -> No
     curl(site, entry, f"http://{HOST}/too-large", "-d", "s3cret")
     attempt("curl", "-m", "1", "-H", f"Host: {HOST}", "-d", "5", f"http://{site.ip(entry)}:{site.http}/slow")
 
+    with socket.create_connection((site.ip(entry), site.http)) as client:
+        client.sendall(f"POST /half HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 9\r\n\r\nhalf".encode())
+        time.sleep(1)
+
     def entries() -> list[Any]:
         return [it for it in entry.documents("app", "logs", "notes", "--access") if "status" in it]
 
-    until("all are logged", lambda: len(entries()) == 5)
+    until("all are logged", lambda: len(entries()) == 6)
     expected = [("/first/0", 200), ("/first/1", 200), ("/first/2", 200), ("/too-large", 413), ("/slow", 499)]
+    expected.append(("/half", 499))
     assert [(it["path"], it["status"]) for it in entries()] == expected
     assert [it["node"] for it in entries()[:3]] == [node.id for node in site.nodes]
     assert entries()[0]["referer"] == "https://a.test/page" and primary.id.startswith(entries()[0]["instance"])
@@ -212,7 +220,7 @@ def the_access_log_has_every_request_and_no_credentials(new_site: NewSite) -> No
     assert total["client_errors"] == 1 and 0 < total["p50_us"] <= total["p99_us"], total
     assert b'quorate_ingress_latency_seconds_count{app="notes"} 2' in urlopen(f"http://{entry.http}/metrics").read()
 
-    until("they are followed", lambda: "/slow" in follower.log.read_text())
+    until("they are followed", lambda: "/half" in follower.log.read_text())
     primary.kill()
     curl(site, entry, f"http://{HOST}/after")
     assert "are missing" in entry.attempt("app", "logs", "notes", "--access").stderr.decode()
@@ -222,7 +230,7 @@ def the_access_log_has_every_request_and_no_credentials(new_site: NewSite) -> No
     followed = re.findall(rf"{HOST}(/\S+)", follower.log.read_text())
     assert sorted(followed) == sorted([path for path, _ in expected] + ["/after", "/back"]), followed
     assert "\x9b" not in follower.log.read_text()
-    assert len(entries()) == 7
+    assert len(entries()) == 8
     stored = b"".join(path.read_bytes() for path in site.directory.glob("*/access-logs/notes/*"))
     assert stored and b"s3cret" not in stored and base64.b64encode(b"ada:s3cret") not in stored
 
@@ -396,6 +404,8 @@ def http_follows_its_specification(new_site: NewSite) -> None:
             assert fetch(f"https://{HOST}/coded", flag, "-o", os.devnull, "-w", "%{http_code}") == "502"
             assert len(fetch(f"https://{HOST}/large", flag)) == (20 << 20) + 2
             assert fetch(f"https://{HOST}/upload", flag, "--data-binary", f"@{upload}") == str(9 << 20)
+            early = ["--data-binary", f"@{upload}", "-H", "Host: other.example.test", "-H", "Expect:"]
+            assert "No application" in fetch(f"https://{HOST}/", flag, *early)
             assert " 404" in fetch("https://notes.example.test/", flag, "--head", "-H", "Host: other.example.test")
         assert b" 103 " not in raw(site, node, f"GET /hints HTTP/1.0\r\nHost: {HOST}\r\n\r\n")
         first, second = (f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\n" for path in ("/large", "/hints"))
@@ -414,6 +424,15 @@ def http_follows_its_specification(new_site: NewSite) -> None:
     check(primary)
     primary.kill()
     check(survivor(site, primary))
+
+
+@case
+def a_slow_download_outlasts_the_idle_timeout(new_site: NewSite) -> None:
+    site = new_site()
+    set_certificate(site)
+    site.deploy("1", http=OWN)
+    flags = ["--http2", "--limit-rate", "100k", "-o", os.devnull, "-w", "%{size_download}"]
+    assert curl(site, site.nodes[0], f"https://{HOST}/large", *flags, timeout_s=400) == str((20 << 20) + 2)
 
 
 CONNECT = """url => {

@@ -1,4 +1,4 @@
-"""Servers for the tests of the ingress: streams.py grpc|websocket PORT."""
+"""Programs for the tests of the ingress: streams.py grpc|websocket PORT, or streams.py cancel ADDRESS HOST."""
 
 import os
 import sys
@@ -20,6 +20,21 @@ def serve_grpc(port: int) -> None:
     server.wait_for_termination()
 
 
+def cancel_calls(address: str, host: str) -> None:
+    """Cancels many calls at once. A stream on the same connection must stay open."""
+    from grpc import insecure_channel
+
+    channel = insecure_channel(address, [("grpc.default_authority", host)])
+    stream = channel.unary_stream("/grpc.health.v1.Health/Watch")(b"")
+    next(stream)
+    check = channel.unary_unary("/grpc.health.v1.Health/Check")
+    for _ in range(5):
+        for call in [check.future(b"") for _ in range(100)]:
+            call.cancel()
+        check(b"")
+    assert stream.is_active(), stream.details()
+
+
 def serve_websocket(port: int) -> None:
     """Names its version and node, and then sends large messages, so that a stop comes in the middle of one."""
     from websockets.sync.server import ServerConnection, serve  # type: ignore
@@ -33,4 +48,7 @@ def serve_websocket(port: int) -> None:
         server.serve_forever()
 
 
-{"grpc": serve_grpc, "websocket": serve_websocket}[sys.argv[1]](int(sys.argv[2]))
+if sys.argv[1] == "cancel":
+    cancel_calls(*sys.argv[2:])
+else:
+    {"grpc": serve_grpc, "websocket": serve_websocket}[sys.argv[1]](int(sys.argv[2]))

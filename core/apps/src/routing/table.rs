@@ -1,14 +1,14 @@
 //! Which application serves a request, by its host name and its path.
 
 use alloc::borrow::Cow;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::{certificate_owner, served_hosts};
 use crate::ingress::path::{PathPrefix, normalize};
-use crate::ingress::{Destination, HostName};
+use crate::ingress::{Destination, HostName, PathRoute};
 use crate::record::View;
 use crate::words::Name;
 
@@ -39,6 +39,32 @@ pub struct Rule {
     prefix: PathPrefix,
 }
 
+impl Host {
+    fn sort(&mut self) {
+        self.rules.sort_by_key(|rule| Reverse(rule.prefix.as_str().len()));
+    }
+
+    /// Instances of the previous version may still serve a path on a port of its own, so the ingress must
+    /// keep naming that path to them.
+    fn add_former_routes(&mut self, view: &View) {
+        let apps: BTreeSet<&Name> = self.rules.iter().map(|rule| &rule.app).collect();
+        let mut added = Vec::new();
+        for app in apps {
+            let previous = view.update(app).and_then(|it| it.previous.http.as_ref());
+            for PathRoute { path, .. } in previous.iter().flat_map(|http| &http.routes) {
+                let current =
+                    self.rules.iter().find(|it| it.prefix.rest_of(path.as_str()).is_some());
+                let Some(current) = current.filter(|it| it.app == *app) else { continue };
+                let destination =
+                    Destination::Path { path: path.clone(), stripped: current.stripped.clone() };
+                added.push(Rule { destination, prefix: path.clone(), ..current.clone() });
+            }
+        }
+        // The sort is stable, so these win over a current rule for the same path.
+        self.rules.splice(..0, added);
+    }
+}
+
 impl Table {
     /// Derives the rules from the definitions.
     #[must_use]
@@ -53,17 +79,19 @@ impl Table {
                     rules: Vec::new(),
                 });
                 let redirect = http.host.first().filter(|_| http.redirect_from.contains(host));
-                entry.rules.extend(current.paths().map(|(prefix, destination, strips)| Rule {
+                entry.rules.extend(current.paths().map(|served| Rule {
                     app: name.clone(),
-                    destination,
-                    stripped: strips.then(|| prefix.clone()),
+                    destination: served.destination(),
+                    stripped: served.stripped,
                     redirect: redirect.cloned(),
-                    prefix,
+                    prefix: served.path,
                 }));
             }
         }
         for host in hosts.values_mut() {
-            host.rules.sort_by_key(|rule| Reverse(rule.prefix.as_str().len()));
+            host.sort();
+            host.add_former_routes(view);
+            host.sort();
         }
         Table(hosts)
     }
@@ -75,11 +103,12 @@ impl Table {
         let normal = normalize(path);
         let names = HostName::candidates(authority);
         let mut rules = names.iter().filter_map(|name| self.0.get(name)).flat_map(|it| &it.rules);
-        let (rule, rest) = rules.find_map(|rule| Some((rule, rule.prefix.rest_of(&normal)?)))?;
-        let forwarded = match (rule.prefix.as_str(), &rule.stripped) {
+        let rule = rules.find(|rule| rule.prefix.rest_of(&normal).is_some())?;
+        let rest = rule.stripped.as_ref().and_then(|prefix| prefix.rest_of(&normal));
+        let forwarded = match (rule.prefix.as_str(), rest) {
             ("", _) => Cow::Borrowed(path),
-            (_, Some(_)) if rest.is_empty() => Cow::Borrowed("/"),
-            (_, Some(_)) => Cow::Owned(rest.into()),
+            (_, Some("")) => Cow::Borrowed("/"),
+            (_, Some(rest)) => Cow::Owned(rest.into()),
             // The program gets the path that was matched, which cannot leave its prefix.
             (_, None) => normal,
         };

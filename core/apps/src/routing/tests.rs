@@ -139,7 +139,29 @@ fn the_longest_path_wins_and_no_path_belongs_to_two_applications() {
     let third = read("third", r#""http":{"port":84,"host":"a.test","path":"/live/"}"#).unwrap();
     let refusal = check_unique(&view, &third).unwrap_err().to_string();
     assert!(refusal.contains("`site` already has the host name a.test/live"), "{refusal}");
-    assert_eq!(third.locate(&Destination::Route { service: None, port: 22 }), None);
+}
+
+#[test]
+fn during_an_update_each_version_gets_a_path_on_its_own_port() {
+    let plain = r#""http":{"port":81,"host":"a.test"}"#;
+    let routed = r#""http":{"port":81,"host":"a.test","routes":[{"path":"/api","port":82}]}"#;
+    let stripping = routed.replace(r#""port":82"#, r#""port":82,"strip_path":true"#);
+    for (before, after, ports) in [
+        (plain, routed, [Some(81), Some(82)]),
+        (routed, plain, [Some(82), Some(81)]),
+        (plain, &stripping[..], [None, Some(82)]),
+    ] {
+        let mut view = view_of(&[("a", before)]);
+        let versions = [before, after].map(|it| read("a", it).unwrap());
+        let name = &versions[0].name;
+        let (app, update) =
+            crate::update::apply((view.app(name).unwrap(), None), &versions[1], 2).unwrap();
+        view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
+        view.take(Key::Update(name.clone()).text().as_bytes(), Some(&encode(&update)));
+        let table = table::Table::of(&view);
+        let (rule, _) = table.route("a.test", "/api/users").unwrap();
+        assert_eq!(versions.each_ref().map(|it| Some(it.locate(&rule.destination)?.1)), ports);
+    }
 }
 
 #[test]

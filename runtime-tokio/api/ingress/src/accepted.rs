@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -40,7 +40,10 @@ pub(crate) struct Accepted {
     pub(crate) unread: BytesMut,
     shared: Arc<Shared>,
     _permit: OwnedSemaphorePermit,
-    has_progressed: bool,
+    /// The number of reads and writes that have completed.
+    pub(crate) progress: Arc<AtomicU64>,
+    /// That number when the timer for silence was last set.
+    seen_progress: u64,
     silence: Pin<Box<tokio::time::Sleep>>,
 }
 
@@ -59,9 +62,9 @@ impl Accepted {
         cx: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        self.has_progressed |= polled.is_ready();
+        let progress = self.progress.fetch_add(polled.is_ready().into(), Ordering::Relaxed);
         while polled.is_pending() && self.silence.as_mut().poll(cx).is_ready() {
-            if !std::mem::take(&mut self.has_progressed) {
+            if std::mem::replace(&mut self.seen_progress, progress) == progress {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             self.silence.set(sleep(SILENCE_TIMEOUT));
@@ -148,7 +151,8 @@ pub(crate) async fn accept(
                     unread: BytesMut::new(),
                     shared,
                     _permit: permit,
-                    has_progressed: false,
+                    progress: Arc::default(),
+                    seen_progress: 0,
                     silence,
                 },
                 from,

@@ -23,7 +23,7 @@ use tracing::debug;
 
 use crate::body::{Kind, ResponseBody};
 use crate::routes::{Backend, Connection, Purpose, Route, Routes, Sender, Use};
-use crate::upload::Upload;
+use crate::upload::{Upload, UploadError};
 use crate::{Shared, headers, websocket};
 
 /// Maximum number of requests that a node holds.
@@ -50,11 +50,14 @@ pub(crate) enum Undelivered {
     Invalid(hyper::Error),
     #[error("The application's response has a transfer coding other than chunked.")]
     UnknownCoding,
+    #[error("The request's body is incomplete.")]
+    Abandoned,
 }
 
 impl Undelivered {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
+            Undelivered::Abandoned => StatusCode::BAD_REQUEST,
             Undelivered::Unavailable | Undelivered::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
             Undelivered::Lost | Undelivered::Invalid(_) | Undelivered::UnknownCoding => {
                 StatusCode::BAD_GATEWAY
@@ -260,6 +263,9 @@ pub(crate) async fn forward(
             Some(Err(error)) if error.error().is_parse() => {
                 return Err(Undelivered::Invalid(error.into_error()));
             }
+            Some(Err(error)) if is_from_client(error.error()) => {
+                return Err(Undelivered::Abandoned);
+            }
             Some(Err(mut error)) => {
                 debug!(app = %route.app, error = %error.error(), "a request has no response");
                 error.take_message()
@@ -269,6 +275,11 @@ pub(crate) async fn forward(
         request =
             unsent.or_else(|| copy.filter(|_| delivery.on_lost())).ok_or(Undelivered::Lost)?;
     }
+}
+
+/// Returns whether sending a request has failed because its body did not arrive.
+fn is_from_client(error: &hyper::Error) -> bool {
+    error.is_user() && std::error::Error::source(error).is_some_and(|it| it.is::<UploadError>())
 }
 
 fn copy_of(request: &Request<Upload>) -> Request<Upload> {

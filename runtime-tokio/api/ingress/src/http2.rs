@@ -4,11 +4,12 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use h2::server::{Builder, SendResponse};
-use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
+use h2::{Reason, RecvStream, SendStream};
 use http_body_util::BodyExt;
 use hyper::body::Body;
 use hyper::header::{self, HeaderValue};
@@ -17,7 +18,7 @@ use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::Shared;
@@ -29,10 +30,12 @@ use crate::upload::{MAX_INTERIM, RequestBody};
 
 /// Maximum number of concurrent requests on one connection.
 const MAX_STREAMS: u32 = 128;
-/// Maximum size of the request bodies that a connection buffers, in bytes.
+/// Maximum size of the part of one request's body that is buffered, in bytes.
 const MAX_WINDOW_BYTES: u32 = 1 << 20;
-/// How long a client may take to answer a ping, or to send its settings.
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for a connection. It is larger, so that an upload that is held does not block the others.
+const MAX_CONNECTION_WINDOW_BYTES: u32 = 4 * MAX_WINDOW_BYTES;
+/// How long a client may take to send its settings.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a connection has ended early.
 #[derive(Debug, thiserror::Error)]
@@ -43,21 +46,26 @@ pub(crate) enum ConnectionError {
     Silent,
 }
 
+/// `progress` counts the reads and writes of `stream`.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     client: Client,
+    progress: &AtomicU64,
 ) -> Result<(), ConnectionError> {
     let mut builder = Builder::new();
     builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES);
-    builder.initial_window_size(MAX_WINDOW_BYTES).initial_connection_window_size(MAX_WINDOW_BYTES);
-    let handshake = timeout(PING_TIMEOUT, builder.handshake(stream)).await;
+    builder.initial_window_size(MAX_WINDOW_BYTES);
+    builder.initial_connection_window_size(MAX_CONNECTION_WINDOW_BYTES);
+    // A client may cancel all its requests at once.
+    builder.max_pending_accept_reset_streams(MAX_STREAMS as usize);
+    let handshake = timeout(HANDSHAKE_TIMEOUT, builder.handshake(stream)).await;
     let mut connection = handshake.map_err(|_| ConnectionError::Silent)??;
-    let pings = connection.ping_pong().expect("it is taken only here");
-    let mut silent = pin!(await_silence(pings));
     let mut closing = pin!(shared.closing.cancelled());
-    let mut idle = pin!(sleep(IDLE_TIMEOUT));
-    let mut last_request = Instant::now();
+    let mut tick = pin!(sleep(IDLE_TIMEOUT));
+    let mut seen_progress = 0;
+    // Each request in progress has a clone.
+    let requests = Arc::new(());
     let mut is_open = true;
     loop {
         let closes = tokio::select! {
@@ -65,36 +73,28 @@ pub(crate) async fn serve(
             () = &mut closing, if is_open => true,
             accepted = connection.accept() => {
                 let Some((request, sender)) = accepted.transpose()? else { return Ok(()) };
-                last_request = Instant::now();
                 let exchange = exchange(Arc::clone(&shared), client, request, sender);
+                let counted = Arc::clone(&requests);
                 task::spawn(async {
                     if let Err(error) = exchange.await {
                         debug!(%error, "a response in HTTP/2 was not sent completely");
                     }
+                    drop(counted);
                 });
                 false
             }
-            () = &mut idle, if is_open => {
-                let left = IDLE_TIMEOUT.saturating_sub(last_request.elapsed());
-                idle.set(sleep(left));
-                left.is_zero()
+            // A ping cannot tell whether a client is there, because it waits behind a slow download.
+            () = &mut tick => {
+                tick.set(sleep(IDLE_TIMEOUT));
+                let now = progress.load(Ordering::Relaxed);
+                std::mem::replace(&mut seen_progress, now) == now && Arc::strong_count(&requests) == 1
             }
-            () = &mut silent => return Err(ConnectionError::Silent),
         };
-        if closes {
+        if closes && !std::mem::take(&mut is_open) {
+            return Err(ConnectionError::Silent);
+        } else if closes {
             // The requests in progress continue.
             connection.graceful_shutdown();
-            is_open = false;
-        }
-    }
-}
-
-/// Returns when the client has vanished without closing its connection.
-async fn await_silence(mut pings: PingPong) {
-    loop {
-        sleep(IDLE_TIMEOUT).await;
-        if !matches!(timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
-            return;
         }
     }
 }

@@ -76,10 +76,11 @@ async fn serve_connection(
     from: SocketAddr,
     tls: Option<Arc<ServerConfig>>,
 ) -> io::Result<()> {
+    let progress = Arc::clone(&stream.progress);
     let opened = shared.closing.run_until_cancelled(open(&shared, stream, from, tls)).await;
     match opened.transpose()? {
         Some((stream, client, true)) => {
-            http2::serve(shared, stream, client).await.map_err(io::Error::other)
+            http2::serve(shared, stream, client, &progress).await.map_err(io::Error::other)
         }
         Some((stream, client, false)) => {
             http1::serve(shared, stream, client).await.map_err(io::Error::other)

@@ -36,6 +36,7 @@ pub(crate) async fn respond(
     request: Request<RequestBody>,
     interim: InterimSender,
 ) -> Response<ResponseBody> {
+    let request = Upload::wrap(request, interim);
     if let Some(app) = request.uri().path().strip_prefix(HERE) {
         return match app.parse().is_ok_and(|app| shared.instances.is_here(&app)) {
             true => text(StatusCode::OK, "The application is ready on this node."),
@@ -60,11 +61,16 @@ pub(crate) async fn respond(
     let mut visit = Visit::begin(shared, &target.route, &request, &target.authority, &sender);
     let mut response = match own_response(shared, &target, &sender, &request) {
         Some(response) => response,
-        None => deliver(shared, &target, &sender, request, interim).await.unwrap_or_else(|why| {
-            target.route.traffic.failed.fetch_add(1, Ordering::Relaxed);
-            visit.on_error(&why);
-            text(why.status(), &why.to_string())
-        }),
+        None => match deliver(shared, &target, &sender, request).await {
+            Ok(response) => response,
+            // That is no failure of the application, and is logged like any client that has left.
+            Err(why @ Undelivered::Abandoned) => return text(why.status(), &why.to_string()),
+            Err(why) => {
+                target.route.traffic.failed.fetch_add(1, Ordering::Relaxed);
+                visit.on_error(&why);
+                text(why.status(), &why.to_string())
+            }
+        },
     };
     visit.on_response(&response, response.body().instance);
     response.body_mut().visit = Some(visit);
@@ -72,7 +78,7 @@ pub(crate) async fn respond(
 }
 
 /// Returns the host name and the port that a request names, by RFC 9112, section 3.2.
-fn authority(request: &Request<RequestBody>) -> Result<Authority, (StatusCode, &'static str)> {
+fn authority(request: &Request<Upload>) -> Result<Authority, (StatusCode, &'static str)> {
     const INVALID: (StatusCode, &str) =
         (StatusCode::BAD_REQUEST, "The request needs one valid Host header.");
     const UNKNOWN: (StatusCode, &str) =
@@ -113,7 +119,7 @@ fn own_response(
     shared: &Shared,
     Target { route, rule, authority, .. }: &Target,
     sender: &Sender,
-    request: &Request<RequestBody>,
+    request: &Request<Upload>,
 ) -> Option<Response<ResponseBody>> {
     let path = request.uri().path_and_query().filter(|_| request.method() != Method::CONNECT);
     let Some(path) = path else {
@@ -160,8 +166,7 @@ async fn deliver(
     shared: &Arc<Shared>,
     Target { route, rule, authority, forwarded }: &Target,
     sender: &Sender,
-    mut request: Request<RequestBody>,
-    interim: InterimSender,
+    mut request: Request<Upload>,
 ) -> Result<Response<ResponseBody>, Undelivered> {
     let version = request.version();
     let upgrade =
@@ -184,7 +189,7 @@ async fn deliver(
         *request.uri_mut() = Uri::from(forwarded.clone());
         *request.version_mut() = Version::HTTP_11;
     }
-    forward(shared, route, &rule.destination, Upload::wrap(request, interim), upgrade).await
+    forward(shared, route, &rule.destination, request, upgrade).await
 }
 
 fn text(status: StatusCode, text: &str) -> Response<ResponseBody> {

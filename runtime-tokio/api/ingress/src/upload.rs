@@ -24,7 +24,15 @@ pub(crate) const MAX_INTERIM: usize = 8;
 
 /// Takes a program's interim responses, such as 103, to the client.
 pub(crate) type InterimSender = mpsc::Sender<Box<Response<()>>>;
-type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a client's body has broken off.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UploadError {
+    #[error(transparent)]
+    Http1(#[from] hyper::Error),
+    #[error(transparent)]
+    Http2(#[from] h2::Error),
+}
 
 /// A body as it arrives from a client.
 pub(crate) enum RequestBody {
@@ -34,14 +42,16 @@ pub(crate) enum RequestBody {
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = Error;
+    type Error = UploadError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         let stream = match self.get_mut() {
-            RequestBody::Http1(body) => return Pin::new(body).poll_frame(cx).map_err(Error::from),
+            RequestBody::Http1(body) => {
+                return Pin::new(body).poll_frame(cx).map_err(UploadError::from);
+            }
             RequestBody::Http2(stream) => stream,
         };
         if let Some(data) = ready!(stream.poll_data(cx)).transpose()? {
@@ -108,12 +118,12 @@ impl Upload {
 
 impl Body for Upload {
     type Data = Bytes;
-    type Error = Error;
+    type Error = UploadError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         if let Some(consent) = &mut self.consent {
             ready!(consent.as_mut().poll(cx));
             self.consent = None;

@@ -38,7 +38,7 @@ fn abridged(all: &[impl AsRef<str>]) -> String {
 fn node_line(node: &NodeHealthDoc, is_me: bool) -> String {
     let notes = node.restriction.as_deref().into_iter().chain(is_me.then_some("(this node)"));
     format!(
-        "{}  {:<13}{:<9}{:<22}{}",
+        "{}  {:<13}{:<9}{:<21} {}",
         column(&node.node),
         node.state.as_str(),
         node.role.as_deref().unwrap_or("-"),
