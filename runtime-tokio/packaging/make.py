@@ -37,12 +37,12 @@ COMPLETIONS = {
     "zsh": "usr/share/zsh/vendor-completions/_quorate",
     "fish": "usr/share/fish/vendor_completions.d/quorate.fish",
 }
-SUMMARY = "replicated key-value stores, consensus and application failover"
+SUMMARY = "failover of programs and Compose projects with their data"
 DESCRIPTION = """\
-Quorate keeps data and programs available on a handful of machines. A node
-provides replicated stores that accept writes offline, a consensus registry
-with locks and leader election, service discovery, and failover of
-unmodified programs together with their SQLite databases."""
+Quorate runs an unmodified program or Compose project on one of a few
+servers, and replicates its data to the others. When that server dies,
+another takes over. A node also provides a consensus registry that can
+replace etcd, service discovery, and stores that accept writes offline."""
 
 # The content and mode of each file, by relative path.
 Files = dict[str, tuple[bytes, int]]

@@ -13,6 +13,7 @@ mod logs;
 mod moves;
 mod nodes;
 pub(crate) mod overview;
+mod readiness;
 pub(crate) mod remote_restore;
 mod replicas;
 mod restore;
@@ -85,6 +86,7 @@ pub(super) async fn answer(
             boxed(|| apps.ask_service(&name, &service, ask)).await
         }
         AppAsk::AwaitDeploy { name, number } => apps.await_deploy(&name, number).await,
+        AppAsk::AwaitReady { name, node } => apps.await_ready(&name, node).await,
         AppAsk::History { name } => apps.history(&name).await,
         AppAsk::Rollback { name } => boxed(|| apps.roll_back(&name, None)).await,
         AppAsk::RollbackTo { name, number } => boxed(|| apps.roll_back(&name, Some(number))).await,

@@ -115,6 +115,9 @@ pub(super) enum AppCommand {
         node: String,
         #[command(flatten)]
         wait: Wait,
+        /// Also wait until it is ready there, and fail if it is not
+        #[arg(long = "wait", conflicts_with = "no_wait")]
+        until_ready: bool,
     },
     /// Return to the last other version that was ready; the application's data is unchanged
     Rollback {
@@ -143,6 +146,9 @@ pub(super) enum AppCommand {
         service: Option<String>,
         #[command(flatten)]
         wait: Wait,
+        /// Also wait until every instance is ready again, and fail if one is not
+        #[arg(long = "wait", conflicts_with_all = ["no_wait", "service"])]
+        until_ready: bool,
     },
     /// Stop all instances of an application until it is started again
     Stop {
@@ -152,7 +158,13 @@ pub(super) enum AppCommand {
         wait: Wait,
     },
     /// Start a stopped application
-    Start(AppName),
+    Start {
+        /// The application's name
+        name: Name,
+        /// Wait until it is ready, and fail if it is not
+        #[arg(long)]
+        wait: bool,
+    },
     /// Restore an application's volumes or SQLite database to a point in time or from a file. A time works on
     /// any node, and a file on the primary; the replicas follow
     #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from", "before_release"]))]
@@ -295,9 +307,13 @@ pub(super) async fn run(
         AppCommand::Logs { name, lines, on, follow, .. } => {
             AppAsk::Logs { name, lines, node: on, follow }
         }
-        AppCommand::Move { name, node, wait } => {
-            let request = (name.clone(), AppAsk::Move { name, node });
-            return stops::request(data, request, wait, out).await.map(success);
+        AppCommand::Move { name, node, wait, until_ready } => {
+            let request = AppAsk::Move { name: name.clone(), node: node.clone() };
+            stops::request(data, (name.clone(), request), wait, out).await?;
+            if !until_ready {
+                return Ok(success(()));
+            }
+            AppAsk::AwaitReady { name, node: Some(node) }
         }
         AppCommand::Renew(AppName { name }) => AppAsk::Renew { name },
         AppCommand::Rollback { name, number, wait } => {
@@ -316,15 +332,23 @@ pub(super) async fn run(
         AppCommand::Restart { name, service: Some(service), .. } => {
             AppAsk::Service { name, service, ask: ServiceAsk::Restart }
         }
-        AppCommand::Restart { name, wait, .. } => {
-            let request = (name.clone(), AppAsk::Restart { name });
-            return stops::request(data, request, wait, out).await.map(success);
+        AppCommand::Restart { name, wait, until_ready, .. } => {
+            let request = AppAsk::Restart { name: name.clone() };
+            stops::request(data, (name.clone(), request), wait, out).await?;
+            if !until_ready {
+                return Ok(success(()));
+            }
+            AppAsk::AwaitReady { name, node: None }
         }
         AppCommand::Stop { name, wait } => {
             let request = (name.clone(), AppAsk::Stop { name });
             return stops::request(data, request, wait, out).await.map(success);
         }
-        AppCommand::Start(AppName { name }) => AppAsk::Start { name },
+        AppCommand::Start { name, wait: false } => AppAsk::Start { name },
+        AppCommand::Start { name, wait: true } => {
+            ask(data, wrap_request(AppAsk::Start { name: name.clone() }), out).await?;
+            AppAsk::AwaitReady { name, node: None }
+        }
         AppCommand::Remove { name, force } => {
             let request = AppAsk::Remove { name: name.clone() };
             return stops::accompany(data, (Some(name), None), request, force, out)
@@ -446,6 +470,7 @@ fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
             writeln!(out, "{name} is {done}; check its progress with `quorate app status {name}`")
         }
         "unchanged" => writeln!(out, "{name} is unchanged"),
+        "ready" => writeln!(out, "{name} is ready"),
         "restored" => writeln!(out, "{name} is restored"),
         "imported" => writeln!(out, "copied the files into the volume of {name}"),
         "exported" => writeln!(out, "copied the files out of the volume of {name}"),

@@ -482,3 +482,45 @@ async fn a_singleton_whose_lease_is_revoked_is_killed_at_once() {
     let is_replaced = |_: &Json| !is_running(first) && shop.runs().iter().any(|run| run.1 > token);
     nodes[0].until_shop("the first instance is replaced", is_replaced).await;
 }
+
+#[tokio::test]
+async fn a_command_with_wait_returns_once_the_application_is_ready() {
+    let (nodes, shop) = (three(), Shop::new());
+    let status = || nodes[0].json(&["app", "status", "shop"]);
+    let ready_on = || {
+        let status = status();
+        let instances = status["instances"].as_array().unwrap();
+        let ready = instances.iter().find(|it| it["state"] == "ready" && it["current"] == true);
+        ready.map(|it| it["node"].as_str().unwrap().to_owned())
+    };
+    nodes[0].run(&["app", "apply", &shop.file(WORK, "ttl = \"1m\"")]).ok();
+    for node in &nodes {
+        let is_up = |shop: &Json| shop.to_string().contains(&node.id);
+        nodes[0].until_shop("it takes part", is_up).await;
+        nodes[0].run(&["app", "move", "shop", &node.id, "--wait"]).ok();
+        assert_eq!(ready_on().as_ref(), Some(&node.id));
+    }
+    nodes[0].run(&["app", "restart", "shop", "--wait"]).ok();
+    assert!(ready_on().is_some());
+
+    nodes[0].run(&["app", "stop", "shop"]).ok();
+    let moved = quorate(&nodes[0].data, &["app", "move", "shop", &nodes[0].id, "--wait"]).output();
+    assert_eq!(moved.unwrap().status.code(), Some(1), "a stopped application is ready nowhere");
+    nodes[0].run(&["app", "start", "shop", "--wait"]).ok();
+    assert!(ready_on().is_some());
+
+    nodes[0].run(&["app", "apply", &shop.file("exit 3", "ready = \"notify\"")]).ok();
+    let output = quorate(&nodes[0].data, &["app", "restart", "shop", "--wait"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("failed repeatedly"), "{output:?}");
+}
+
+#[tokio::test]
+async fn a_drain_warns_of_an_application_that_stays() {
+    let (node, shop) = (TestNode::up(), Shop::new());
+    node.run(&["cluster", "init"]).ok();
+    node.run(&["app", "apply", &shop.file(WORK, "")]).ok();
+    node.until_ready_beside(&shop, &[]).await;
+    let note = node.json(&["node", "drain", &node.id])["note"].to_string();
+    assert!(note.contains("still runs shop"), "{note}");
+}

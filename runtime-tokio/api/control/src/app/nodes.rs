@@ -54,7 +54,9 @@ impl Apps<'_> {
         }
         let view = self.view().await?;
         let is_unreachable = health::unreachable(self.hosted).await.contains(&node);
-        let note = migration_note(&view, node).filter(|_| drains);
+        let notes = [staying_note(&view, node), migration_note(&view, node)];
+        let note =
+            notes.into_iter().flatten().reduce(|all, it| all + ". " + &it).filter(|_| drains);
         self.send(AppAnswer::Node(NodeDoc { note, ..document(&view, node, is_unreachable) })).await
     }
 
@@ -163,6 +165,17 @@ fn present_on(view: &View, node: NodeId) -> BTreeSet<&Name> {
     let is_draining = view.card(node).is_some_and(|card| card.draining);
     let storing = view.apps().filter(|(name, _)| is_draining && stored_on(view, name, node) > 0);
     view.running_on(node).chain(storing.map(|(name, _)| name)).collect()
+}
+
+/// Warns of the applications that a drain has left, because the command succeeds all the same.
+fn staying_note(view: &View, node: NodeId) -> Option<String> {
+    let staying: Vec<&str> = view.running_on(node).map(Name::as_str).collect();
+    let first = staying.first()?;
+    Some(format!(
+        "warning: the node still runs {}, which no other node can take: `quorate app explain \
+         {first}` has the reason",
+        staying.join(", ")
+    ))
 }
 
 /// Warns that a drain does not move the changes that were made to a stopped application's files.

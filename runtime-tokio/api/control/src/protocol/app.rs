@@ -65,6 +65,11 @@ pub enum AppAsk {
         name: Name,
         number: Option<u64>,
     },
+    /// Waits until every instance is ready with the current definition, one of them on `node`.
+    AwaitReady {
+        name: Name,
+        node: Option<String>,
+    },
     /// Returns an application's deploys.
     History {
         name: Name,
@@ -249,6 +254,7 @@ impl AppAsk {
             AppAsk::Status { .. }
             | AppAsk::Show { .. }
             | AppAsk::AwaitDeploy { .. }
+            | AppAsk::AwaitReady { .. }
             | AppAsk::History { .. }
             | AppAsk::Explain { .. }
             | AppAsk::Usage { .. }

@@ -93,6 +93,12 @@ fn pack_source(
     definition: &Definition,
     hidden: HiddenData,
 ) -> Result<(File, String), Failure> {
+    if archive::has_other_format(source, definition) {
+        note(&format!(
+            "warning: {} is uploaded as one file. To have it extracted, use a .tar, .tar.gz or .zip",
+            source.display()
+        ));
+    }
     let Some(format) = Format::of(source, definition) else {
         return pack_files(source, definition, hidden);
     };

@@ -16,6 +16,8 @@ use tar::EntryType;
 
 const SUFFIXES: [(&str, Format); 4] =
     [(".tar", Format::Tar), (".tar.gz", Format::Tar), (".tgz", Format::Tar), (".zip", Format::Zip)];
+/// Suffixes of archives that a user may expect to be extracted, but that are not.
+const OTHER_SUFFIXES: [&str; 5] = [".tar.xz", ".txz", ".tar.zst", ".tar.bz2", ".7z"];
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Maximum length of a link's target, in bytes.
 const MAX_TARGET_BYTES: u64 = 4_096;
@@ -47,15 +49,27 @@ pub(super) enum ArchiveError {
     TooLarge,
 }
 
+/// Returns whether `source` is a file with this suffix that the program does not read itself, as it
+/// does if the definition's commands or variables name it, also as `*.zip`.
+fn is_to_extract(source: &Path, suffix: &str, definition: &Definition) -> bool {
+    let name = source.file_name().and_then(|it| it.to_str());
+    let Some(name) = name.filter(|it| it.ends_with(suffix) && source.is_file()) else {
+        return false;
+    };
+    let settings = serde_json::to_string(&Definition { artifact: None, ..definition.clone() });
+    settings.is_ok_and(|it| !it.contains(name) && !it.contains(&format!("*{suffix}")))
+}
+
+/// Returns whether `source` looks like an archive to extract, but has a format that stays packed.
+pub(super) fn has_other_format(source: &Path, definition: &Definition) -> bool {
+    OTHER_SUFFIXES.into_iter().any(|suffix| is_to_extract(source, suffix, definition))
+}
+
 impl Format {
-    /// Returns the format of `source` if it is to be extracted. An archive that the definition's
-    /// commands or variables name, also as `*.zip`, is for the program itself to read.
+    /// Returns the format of `source` if it is to be extracted.
     pub(super) fn of(source: &Path, definition: &Definition) -> Option<Format> {
-        let name = source.file_name()?.to_str().filter(|_| source.is_file())?;
-        let (suffix, format) = SUFFIXES.into_iter().find(|(suffix, _)| name.ends_with(suffix))?;
-        let settings = Definition { artifact: None, ..definition.clone() };
-        let settings = serde_json::to_string(&settings).ok()?;
-        (!settings.contains(name) && !settings.contains(&format!("*{suffix}"))).then_some(format)
+        let found = SUFFIXES.into_iter().find(|(it, _)| is_to_extract(source, it, definition));
+        found.map(|(_, format)| format)
     }
 
     /// Extracts `source` into the empty directory `into`.
@@ -199,11 +213,15 @@ mod tests {
             ("site.zip", "./site.zip", None),
             ("site.tgz", "tar -xf *.tgz -C /tmp", None),
             ("site.jar", "main", None),
+            ("site.tar.xz", "main", None),
+            ("read.tar.xz", "read.tar.xz", None),
         ] {
             let text = format!("name = 'a'\nartifact = '{file}'\nrun = ['sh', '{argument}']");
             let source = home.path().join(file);
             fs::write(&source, "").unwrap();
-            assert_eq!(Format::of(&source, &toml::from_str(&text).unwrap()), format, "{text}");
+            let definition = toml::from_str(&text).unwrap();
+            assert_eq!(Format::of(&source, &definition), format, "{text}");
+            assert_eq!(has_other_format(&source, &definition), file == "site.tar.xz", "{text}");
         }
     }
 
