@@ -1,7 +1,7 @@
 # shellcheck shell=bash source=tests/e2e/packaging/common.sh
 . "$(dirname "$0")/../common.sh"
 
-last_packaging=75a002dc
+last_packaging=bd3ad400
 old_package $last_packaging --only deb
 release 100.0.0 "$binary" --only deb
 cd "$work"

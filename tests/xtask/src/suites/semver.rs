@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::error::{Result, ensure};
 use crate::tools;
 
-const LAST_RELEASE: &str = "75a002dc";
+const LAST_RELEASE: &str = "bd3ad400";
 const TOOL: &str = "cargo-semver-checks@0.51.0";
 /// The supported libraries. The tool does not follow re-exports, so `core`'s parts are listed too.
 const LIBRARIES: &str = "runtime-tokio database machine proof sim sim-cli core apps cluster content \
