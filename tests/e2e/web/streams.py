@@ -22,7 +22,8 @@ def serve_grpc(port: int) -> None:
 
 def cancel_calls(address: str, host: str) -> None:
     """Cancels many calls at once. A stream on the same connection must stay open."""
-    from grpc import insecure_channel
+    # mypy takes the benchmarks' folder of that name for the package.
+    from grpc import insecure_channel  # type: ignore[attr-defined]
 
     channel = insecure_channel(address, [("grpc.default_authority", host)])
     stream = channel.unary_stream("/grpc.health.v1.Health/Watch")(b"")

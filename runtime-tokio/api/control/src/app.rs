@@ -8,6 +8,7 @@ mod deploys;
 mod exec;
 mod existing_data;
 mod health;
+pub(crate) mod holds;
 mod images;
 mod logs;
 mod moves;
@@ -62,7 +63,6 @@ const ELECTION_WAIT: Duration = Duration::from_secs(15);
 /// Initial and maximum interval between polls for the completion of a change.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-#[expect(clippy::too_many_lines, reason = "one arm for each request")]
 pub(super) async fn answer(
     hosted: &Hosted,
     timeout_ms: u64,
@@ -72,6 +72,20 @@ pub(super) async fn answer(
     let timeout = Duration::from_millis(timeout_ms);
     let registry = Registry::new(hosted.node.cluster().with_timeout(timeout));
     let apps = Apps { hosted, registry, replies };
+    let settled = holds::settled_by(&request);
+    dispatch(&apps, request).await?;
+    if let Some(name) = settled
+        && let Err(error) = holds::release(apps.registry.cluster(), &name).await
+    {
+        // The request itself has succeeded.
+        tracing::warn!(app = %name, %error, "cannot remove the reason for an earlier stop");
+    }
+    Ok(())
+}
+
+#[expect(clippy::too_many_lines, reason = "one arm for each request")]
+async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
+    let hosted = apps.hosted;
     match request {
         AppAsk::Apply { definition } => boxed(|| apps.apply(*definition)).await,
         AppAsk::Renew { name } => apps.renew(&name).await,

@@ -451,6 +451,9 @@ fn not_running(data: &Path) -> Failure {
         Ok(Some(_)) => {
             "for a node of `quorate dev`, begin the command with `quorate dev n1`, n2 or n3"
         }
+        _ if !data.exists() => {
+            "start it with `quorate up`. To use servers, run `quorate setup` or `quorate context add`"
+        }
         _ => "start it with `quorate up`",
     };
     Failure::unreachable(format!("no node is running on {}: {advice}", data.display()))

@@ -340,7 +340,8 @@ async fn verify(
     }
     let message = format!(
         "{damaged} of {} backups are damaged. Make a new one with `quorate backup create --full` or \
-         `quorate app snapshot create`, then remove each damaged one with `quorate backup delete LOCATION --id ID`",
+         `quorate app snapshot create`, which may also repair these. Verify again, and remove each one \
+         that is still damaged with `quorate backup delete LOCATION --id ID`",
         ids.len()
     );
     Err(Failure::storage(message))

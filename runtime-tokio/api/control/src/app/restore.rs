@@ -230,8 +230,13 @@ fn document(plan: &Plan, source: &Source) -> RestoreDoc {
 
 fn describe_result(Plan { app: App { definition, .. }, targets, .. }: &Plan) -> Vec<String> {
     let point_ms = targets.last().and_then(|it| it.point_ms);
-    let mut notes =
-        Vec::from_iter(point_ms.map(|ms| format!("the restored state is from {}", utc(ms))));
+    let point = point_ms.map(|ms| {
+        format!(
+            "the restored state is from {}, the last restore point up to the requested time",
+            utc(ms)
+        )
+    });
+    let mut notes = Vec::from_iter(point);
     let is_sqlite = |name: &Name| !definition.is_image(name) && !definition.is_archive(name);
     if targets.iter().any(|it| is_sqlite(&it.database)) {
         notes.push(format!(

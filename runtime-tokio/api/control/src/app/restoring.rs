@@ -11,8 +11,9 @@ pub(crate) fn marked_by(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.strip_prefix(RESTORING.as_bytes())?).ok()
 }
 
-/// Adds a warning to the status of a marked application, in place of the advice to start it.
+/// Adds a warning to the status of a marked or held application, in place of the advice to start it.
 pub(super) async fn annotate(cluster: &Cluster, app: &mut AppDoc) {
+    super::holds::annotate(cluster, app).await;
     if let Ok((_, Some(_))) = cluster.get(format!("{RESTORING}{}", app.name), Read::Local).await {
         (app.why, app.help) = (None, None);
         app.warnings.push(explanation(&app.name));

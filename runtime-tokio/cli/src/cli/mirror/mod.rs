@@ -96,7 +96,7 @@ pub(super) enum MirrorCommand {
         #[arg(value_name = "MIRROR")]
         mirror: Option<String>,
     },
-    /// Delete this node's store from its mirrors; on a mirror, delete a hosted store (its owner may
+    /// Have the mirrors evict this node's store; on a mirror, delete a hosted store (its owner may
     /// upload it again)
     Delete {
         /// The store's id, or at least its first eight digits

@@ -11,7 +11,7 @@ use quorate_backup::{Contents, Origin};
 use quorate_core::apps::record::{Card, Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::secrets::SecretName;
-use quorate_core::apps::words::Id;
+use quorate_core::apps::words::{Id, Name};
 use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::{WallTime, bug};
 use quorate_core::procedures::restore::new_node::{self, Cluster, DatabasePath, Step};
@@ -23,6 +23,7 @@ use quorate_runtime_tokio::node::read::Value;
 use quorate_runtime_tokio::node::stores::FIRST;
 use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
 
+use crate::app::holds;
 use crate::backup::marker::Marker;
 use crate::backup::records::RowReader;
 use crate::backup::registry::SavedRegistry;
@@ -271,8 +272,8 @@ impl ClusterPlan {
         let revision = first(revision, taken, WallTime(now_ms()))
             .ok_or_else(|| refused("this machine's clock is far in the future: correct it"))?
             .max(options.min_revision);
-        let item = |key: Key, value: Vec<u8>| Item {
-            key: Bytes::from(key.text()),
+        let item = |key: String, value: Vec<u8>| Item {
+            key: Bytes::from(key),
             value: value.into(),
             create_revision: revision,
             mod_revision: revision,
@@ -298,7 +299,7 @@ impl ClusterPlan {
         }
         for (old, new) in &nodes.replacements {
             if let Some(card) = nodes.former.get(old).and_then(|former| former.card.as_ref()) {
-                items.push(item(Key::Card(new.0), encode(card)));
+                items.push(item(Key::Card(new.0).text(), encode(card)));
                 labels.extend(card.labels.iter().filter(|_| *new == me).cloned());
             }
         }
@@ -306,11 +307,20 @@ impl ClusterPlan {
         let target = Target { node: me, labels, runs_apps, replacements, revision };
         let mut apps = plan_apps(source, &view, &target, nodes, todo);
         for plan in &mut apps {
-            todo.extend(check_snapshots(plan, &source.manifest.origin).await);
+            let name = plan.app.definition.name.clone();
+            let mut reasons = Vec::from_iter(plan.hold.map(|hold| explain_hold(&name, hold)));
+            reasons.extend(check_snapshots(plan, &source.manifest.origin).await);
+            if !reasons.is_empty() {
+                // The backup may be that of an earlier restore, and have its reason.
+                let key = holds::key(name.as_str());
+                items.retain(|it| it.key != key);
+                items.push(item(key, reasons.join(". ").into_bytes()));
+            }
+            todo.extend(reasons);
             todo.extend(app::shared_snapshots_advice(&plan.app));
             let app = &mut plan.app;
             app.stopped |= options.stopped;
-            items.push(item(Key::App(app.definition.name.clone()), encode(&*app)));
+            items.push(item(Key::App(name).text(), encode(&*app)));
         }
         InitialState::new(items.iter().cloned(), revision)
             .map_err(|error| refused(error.to_string()))?;
@@ -355,6 +365,20 @@ async fn check_snapshots(plan: &mut Plan, backup: &Origin) -> Option<String> {
     ))
 }
 
+fn explain_hold(name: &Name, hold: Hold) -> String {
+    match hold {
+        Hold::HadZones => app::zones_advice(name),
+        Hold::NotPlaceable => format!(
+            "`{name}` is stopped and has no database yet, because the restoring node is not eligible \
+             to run it: on an eligible node, run `quorate backup restore LOCATION --app {name}`"
+        ),
+        _ => format!(
+            "`{name}` is stopped because its database is missing from the backup: run \
+             `quorate app restore {name} --from FILE`"
+        ),
+    }
+}
+
 fn plan_apps(
     source: &Source<'_>,
     view: &View,
@@ -374,18 +398,6 @@ fn plan_apps(
             ));
             continue;
         };
-        todo.extend(plan.hold.map(|hold| match hold {
-            Hold::HadZones => app::zones_advice(name),
-            Hold::NotPlaceable => format!(
-                "`{name}` is stopped and has no database yet, because this node is not eligible \
-                 to run it: on an eligible node, run `quorate backup restore LOCATION --app \
-                 {name}`"
-            ),
-            _ => format!(
-                "`{name}` is stopped because its database is missing from the backup: run \
-                 `quorate app restore {name} --from FILE`"
-            ),
-        }));
         plans.push(plan);
     }
     plans
