@@ -1,4 +1,4 @@
-"""Nodes of the last release, whose binary is in QUORATE_PREVIOUS, beside this version."""
+"""Nodes of the last release, whose binary is in QUORATE_PREVIOUS, and of 0.1, beside this version."""
 
 import os
 import unittest
@@ -8,22 +8,52 @@ from quorate_harness import Node, form_cluster, free_address, run, until
 from quorate_harness.process import attempt
 
 PREVIOUS = os.environ.get("QUORATE_PREVIOUS", "")
+RELEASED = [path for path in os.environ.get("RELEASED", "").split(":") if path]
+# It lacks what these tests need an old node to lack, such as release commands and etcd's users.
+VERSION_0_1 = next((path for path in RELEASED if run(path, "--version").startswith("quorate 0.1.1")), "")
 DATABASE = 'database.main = { path = "main.db", copies = 1 }'
 NEW_KEY = 'release = ["true"]'
 
 if not PREVIOUS:
     print("NOT RUN: mixed versions, which need the last release's binary in QUORATE_PREVIOUS", flush=True)
+if not VERSION_0_1:
+    print("NOT RUN: nodes of 0.1, which need the binary of commit 75a002d in RELEASED", flush=True)
 
 
-@unittest.skipUnless(PREVIOUS, "QUORATE_PREVIOUS is not set")
 class MixedVersions(Case):
+    old_binary: str
+
     def old(self, *flags: object) -> Node:
-        return self.enterContext(Node(PREVIOUS, self.directory / "old", *flags, listen=free_address()).start())
+        return self.enterContext(Node(self.old_binary, self.directory / "old", *flags, listen=free_address()).start())
 
     def assert_refused(self, node: Node, *arguments: object) -> None:
         done = node.attempt(*arguments)
         self.assertNotEqual(done.returncode, 0)
         self.assertIn(b"an older version", done.stderr)
+
+
+@unittest.skipUnless(PREVIOUS, "QUORATE_PREVIOUS is not set")
+class LastRelease(MixedVersions):
+    old_binary = PREVIOUS
+
+    def test_tiers_of_history_wait_for_every_member(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        old = self.old("--apps")
+        old.join(node)
+        node.run("cluster", "add", old.id)
+        definition = self.directory / "tiers.toml"
+        definition.write_text(f'name = "shop"\n{self.program()}\n{DATABASE}\nhistory.seconds = "1h"')
+        self.apply(node, self.program(), DATABASE)
+        until("the old node is known", lambda: old.id in node.run("app", "explain", "shop", "--json"))
+        self.assert_refused(node, "app", "apply", definition)
+        old.binary = BINARY
+        old.restart()
+        node.retry("app", "apply", definition)
+
+
+@unittest.skipUnless(VERSION_0_1, "RELEASED has no binary of 0.1.1")
+class EarlierRelease(MixedVersions):
+    old_binary = VERSION_0_1
 
     def test_commands_notice_a_node_that_was_not_restarted(self) -> None:
         node = self.old()
@@ -54,20 +84,6 @@ class MixedVersions(Case):
         run(*etcdctl, "auth", "enable")
         self.assertNotEqual(attempt(*etcdctl, "get", "key").returncode, 0)
 
-    def test_tiers_of_history_wait_for_every_member(self) -> None:
-        (node,) = self.cluster("a", "--apps")
-        old = self.old("--apps")
-        old.join(node)
-        node.run("cluster", "add", old.id)
-        definition = self.directory / "tiers.toml"
-        definition.write_text(f'name = "shop"\n{self.program()}\n{DATABASE}\nhistory.seconds = "1h"')
-        self.apply(node, self.program(), DATABASE)
-        until("the old node is known", lambda: old.id in node.run("app", "explain", "shop", "--json"))
-        self.assert_refused(node, "app", "apply", definition)
-        old.binary = BINARY
-        old.restart()
-        node.retry("app", "apply", definition)
-
     def test_an_old_member_that_cannot_read_a_definition_is_named(self) -> None:
         (node,) = self.cluster("a", "--apps")
         self.apply(node, self.program(), DATABASE, NEW_KEY)
@@ -95,7 +111,7 @@ class MixedVersions(Case):
         self.await_ready(far)
         self.assert_refused(node, "zone", "follow", far.text("zone", "invite", "shop"))
 
-    def test_a_path_that_only_the_last_release_accepts_keeps_working(self) -> None:
+    def test_a_path_that_only_that_release_accepts_keeps_working(self) -> None:
         node = self.old("--apps")
         node.run("cluster", "init")
         self.apply(node, self.program(), DATABASE.replace("main.db", "~/main.db"))
