@@ -27,6 +27,7 @@ from stack_programs import STACKS, Stack
 from stack_site import HOST, StackSite, lan, prepare, request
 
 ERRORS = (Failure, OSError, HTTPException)
+IMAGES = TARGET / "stack-images"
 LEASE_S = 3
 ALLOWANCE_S = 3
 LEAST_RATIOS = {"writes": 0.5, "reads": 0.9}
@@ -154,7 +155,7 @@ def fail_over(site: StackSite, name: str, client: Client) -> float:
 
 def run_stack(site: StackSite, name: str, kills: int, measures: bool) -> list[str]:
     """Returns the figures that were missed."""
-    for archive in build(name, TARGET / "stack-images"):
+    for archive in build(name, IMAGES):
         site.load_image(1, archive)
     directory = copy_project(site, name, name)
     (directory / "lease.yaml").write_text(f"x-quorate: {{ttl: {LEASE_S}s}}\n")
@@ -196,6 +197,9 @@ def main() -> None:
     parser.add_argument("--kills", type=int, default=20)
     parser.add_argument("--measure", action="store_true", help="needs an optimised build and an idle machine")
     options = parser.parse_args()
+    # The packages cannot be downloaded from the namespaces.
+    for name in options.stacks:
+        build(name, IMAGES)
     prepare()
     misses = []
     for name in options.stacks:
