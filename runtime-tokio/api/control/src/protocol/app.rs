@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Blob;
 use super::deploy::{
-    DeployDoc, DeploymentDoc, PlanDoc, SecretDoc, ServiceAsk, StackUpload, UsageDoc,
+    DeployDoc, DeploymentDoc, PlanDoc, SecretDoc, ServiceAsk, ServiceSamples, StackUpload, UsageDoc,
 };
 use super::properties::{Confirmation, Effect, Properties, change, read};
 use super::tagged::tagged;
@@ -425,6 +425,7 @@ tagged! { "answer", JsonSchema
             problem: Option<String>,
             /// The samples of each service of a stack.
             #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+            #[schemars(with = "ServiceSamples")]
             services: BTreeMap<String, Vec<UsageDoc>>,
         },
         Traffic(TrafficDoc),

@@ -205,6 +205,11 @@ pub struct JobDoc {
     pub runs: Vec<Run>,
 }
 
+/// The samples of each service of a stack.
+// openapi-python-client drops a whole union if one of its variants has this map without a name.
+#[derive(Default, Serialize, JsonSchema)]
+pub(super) struct ServiceSamples(std::collections::BTreeMap<String, Vec<UsageDoc>>);
+
 /// What a program and its descendants used at one time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
