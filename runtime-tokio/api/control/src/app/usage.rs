@@ -11,7 +11,7 @@ use super::exec::explain;
 use super::{Apps, missing};
 use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
-use crate::protocol::deploy::UsageDoc;
+use crate::protocol::deploy::{ServiceSamples, UsageDoc};
 
 impl Apps<'_> {
     /// Sends what each instance uses, or only one `service` of a stack.
@@ -56,7 +56,8 @@ impl Apps<'_> {
             }
             let documents = |all: Vec<Sample>| all.into_iter().map(document).collect();
             let samples = documents(samples);
-            let services = services.into_iter().map(|(name, all)| (name, documents(all))).collect();
+            let services = services.into_iter().map(|(name, all)| (name, documents(all)));
+            let services = ServiceSamples(services.collect());
             let node = node.to_string();
             self.send(AppAnswer::Usage { node, samples, commits, problem, services }).await?;
         }

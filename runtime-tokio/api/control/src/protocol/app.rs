@@ -424,9 +424,8 @@ tagged! { "answer", JsonSchema
             /// Why that is not known.
             problem: Option<String>,
             /// The samples of each service of a stack.
-            #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-            #[schemars(with = "ServiceSamples")]
-            services: BTreeMap<String, Vec<UsageDoc>>,
+            #[serde(default, skip_serializing_if = "ServiceSamples::is_empty")]
+            services: ServiceSamples,
         },
         Traffic(TrafficDoc),
         /// A request that the ingress of `node` has served.

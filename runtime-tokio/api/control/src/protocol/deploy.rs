@@ -1,5 +1,7 @@
 //! Replies about deploys and secrets, and about an application's ingress, jobs and use of resources.
 
+use std::collections::BTreeMap;
+
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{Kind, Phase};
 use quorate_core::apps::jobs::Run;
@@ -207,8 +209,19 @@ pub struct JobDoc {
 
 /// The samples of each service of a stack.
 // openapi-python-client drops a whole union if one of its variants has this map without a name.
-#[derive(Default, Serialize, JsonSchema)]
-pub(super) struct ServiceSamples(std::collections::BTreeMap<String, Vec<UsageDoc>>);
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceSamples(pub(crate) BTreeMap<String, Vec<UsageDoc>>);
+
+impl ServiceSamples {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns each service's name and samples.
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &Vec<UsageDoc>)> {
+        self.0.iter()
+    }
+}
 
 /// What a program and its descendants used at one time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
