@@ -65,6 +65,8 @@ pub(super) fn query_parameter(id: &str, name: &str) -> Value {
         (_, "lease" | "token" | "from" | "lines" | "until_bytes" | "since_ms" | "until_ms") => {
             unsigned(0)
         }
+        (_, "number" | "expected") => unsigned(0),
+        ("deployApp", "dry_run") => json!({ "type": "boolean" }),
         (_, "fence") => matching(r"^[\s\S]+:[0-9]{1,20}$"),
         (_, "meta") => json!({ "type": "array", "items": matching("=") }),
         (_, "version") => version(),
