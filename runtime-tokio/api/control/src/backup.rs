@@ -41,6 +41,7 @@ pub use support::failure;
 use super::hosted::{Hosted, Replies};
 use super::protocol::Failure;
 use super::protocol::backup::{BackupAnswer, BackupAsk};
+use crate::boxed::boxed;
 use support::{backups, reply};
 
 /// Whether a restore of the whole node has started and not finished.
@@ -56,27 +57,27 @@ pub(super) async fn answer(
 ) -> Result<(), Failure> {
     let backups = backups(hosted)?;
     match request {
-        BackupAsk::Export => export::export(hosted, false, replies).await,
-        BackupAsk::ExportWithSecrets => export::export(hosted, true, replies).await,
+        BackupAsk::Export => boxed(|| export::export(hosted, false, replies)).await,
+        BackupAsk::ExportWithSecrets => boxed(|| export::export(hosted, true, replies)).await,
         BackupAsk::Record(last) => {
             backups.update(|status| status.last = Some(last));
             Ok(())
         }
         BackupAsk::Status => reply(replies, BackupAnswer::Status(backups.status())).await,
         BackupAsk::Run => {
-            let created = schedule::run_now(hosted).await?;
+            let created = boxed(|| schedule::run_now(hosted)).await?;
             reply(replies, BackupAnswer::Created(Box::new(created))).await
         }
         BackupAsk::CreateSnapshot { app } => {
-            let created = snapshots::create(hosted, &app, false).await?;
+            let created = boxed(|| snapshots::create(hosted, &app, false)).await?;
             reply(replies, BackupAnswer::Created(Box::new(created))).await
         }
-        BackupAsk::ListSnapshots { app } => snapshots::list(hosted, &app, replies).await,
+        BackupAsk::ListSnapshots { app } => boxed(|| snapshots::list(hosted, &app, replies)).await,
         BackupAsk::ExportDatabase { app, database, id } => {
-            snapshots::export(hosted, (&app, database), id, replies).await
+            boxed(|| snapshots::export(hosted, (&app, database), id, replies)).await
         }
         BackupAsk::CheckRestore { scope, origin } => {
-            match restore::check(hosted, &scope, &origin).await? {
+            match boxed(|| restore::check(hosted, &scope, &origin)).await? {
                 Some(what) => reply(replies, BackupAnswer::Overwrites { what }).await,
                 None => Ok(()),
             }
@@ -88,7 +89,7 @@ pub(super) async fn answer(
             std::future::pending().await
         }
         BackupAsk::Restore { file, options } => {
-            restore::restore(hosted, &file, &options, replies).await
+            boxed(|| restore::restore(hosted, &file, &options, replies)).await
         }
     }
 }

@@ -106,8 +106,8 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
             send(replies, already).await
         }
         Request::Sync { node: peer, limit_ms } => sync(hosted, peer, limit_ms, replies).await,
-        Request::Store { ask } => store::answer(hosted, ask, replies).await,
-        Request::Snapshot { ask } => snapshot::answer(hosted, ask, replies).await,
+        Request::Store { ask } => boxed(|| store::answer(hosted, ask, replies)).await,
+        Request::Snapshot { ask } => boxed(|| snapshot::answer(hosted, ask, replies)).await,
         Request::Token { ask } => token::answer(hosted, ask, replies).await,
         Request::Names { ask } => naming::answer(hosted, ask, replies).await,
         Request::Ping => Ok(()),
@@ -117,20 +117,24 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
             send(replies, Reply::Status(Box::new(status))).await
         }
         Request::Peers => peers(node, replies).await,
-        Request::Doctor { trust_disk } => doctor::examine(hosted, trust_disk, replies).await,
-        Request::Scrub { since_ms } => crate::scrub::answer(hosted, since_ms, replies).await,
+        Request::Doctor { trust_disk } => {
+            boxed(|| doctor::examine(hosted, trust_disk, replies)).await
+        }
+        Request::Scrub { since_ms } => {
+            boxed(|| crate::scrub::answer(hosted, since_ms, replies)).await
+        }
         Request::Cluster { timeout_ms, ask } => {
             cluster::stream(hosted, timeout_ms, *ask, replies).await
         }
-        Request::Rollout { ask } => rollout::answer(hosted, ask, replies).await,
-        Request::Mirror { ask } => mirror::answer(hosted, ask, replies).await,
+        Request::Rollout { ask } => boxed(|| rollout::answer(hosted, ask, replies)).await,
+        Request::Mirror { ask } => boxed(|| mirror::answer(hosted, ask, replies)).await,
         Request::App { timeout_ms, ask } => {
             boxed(|| app::answer(hosted, timeout_ms, *ask, replies)).await
         }
         Request::Service { timeout_ms, ask } => {
             service::answer(hosted, timeout_ms, ask, replies).await
         }
-        Request::Zone { ask } => zone::answer(hosted, ask, replies).await,
+        Request::Zone { ask } => boxed(|| zone::answer(hosted, ask, replies)).await,
         Request::Backup { ask } => boxed(|| backup::answer(hosted, ask, replies)).await,
         Request::Key { ask } => send(replies, key(hosted, ask).await?).await,
         Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,

@@ -22,6 +22,7 @@ use super::failures::{data_dir_failure, host_code};
 use super::hosted::Hosted;
 use super::protocol::{Failure, StatusDoc, StoreStatusDoc};
 use super::report;
+use crate::boxed::boxed;
 
 pub use disks::{check_all_disks, check_disk, unless_disk_stalls};
 pub(super) use sync::{hand_over, sync_blobs, sync_secondary};
@@ -146,7 +147,7 @@ where
         return Err(Failure::storage(message));
     }
     let opened = DataDir::open(&data, false).map_err(|error| data_dir_failure(&error))?;
-    let (node, running) = Node::start(opened, Options::offline()).await?;
+    let (node, running) = boxed(|| Node::start(opened, Options::offline())).await?;
     if node.was_suspect() {
         distrust_log(&data).map_err(|error| data_dir_failure(&error))?;
     }
