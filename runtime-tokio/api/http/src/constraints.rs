@@ -60,12 +60,11 @@ pub(super) fn path_parameter(id: &str, path: &str, name: &str) -> Value {
 /// Returns the schema of a query parameter that has no type of its own.
 pub(super) fn query_parameter(id: &str, name: &str) -> Value {
     match (id, name) {
-        ("audit", "limit") => unsigned(0),
+        ("audit", "limit") | (_, "number" | "expected") => unsigned(0),
         (_, "limit") => unsigned(1),
         (_, "lease" | "token" | "from" | "lines" | "until_bytes" | "since_ms" | "until_ms") => {
             unsigned(0)
         }
-        (_, "number" | "expected") => unsigned(0),
         ("deployApp", "dry_run") => json!({ "type": "boolean" }),
         (_, "fence") => matching(r"^[\s\S]+:[0-9]{1,20}$"),
         (_, "meta") => json!({ "type": "array", "items": matching("=") }),
