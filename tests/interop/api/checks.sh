@@ -52,7 +52,7 @@ fuzz() {
         --generation-database none --no-shrink --request-timeout 30 --suppress-health-check filter_too_much "$@"
 }
 # Streams never end, and the last two wait for a candidate or a mirror.
-waits='watch.*|followAppLogs|followAccessLog|listen|waitForLeader|useMirror'
+waits='watch.*|followAppLogs|followAccessLog|followDeploy|listen|waitForLeader|useMirror'
 # These end the cluster or the node's membership, so they come last.
 last='recoverCluster|dissolveCluster|leave'
 fuzz --exclude-operation-id-regex "^($waits|$last)\$"

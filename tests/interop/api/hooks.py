@@ -33,16 +33,18 @@ INEXPRESSIBLE = {
     # Rules that depend on the node's state.
     "markAway|markBack|invite|removeNode|leave": "this node",
     "compactRegistry|.*RegistryRange": "does not exist yet",
-    "distrustOwner|revokeMirrorTokens|remove.*|leave.*|recoverCluster": "too short for a destructive|more digits",
+    "distrustOwner|revoke.*|remove.*|leave.*|recoverCluster": "too short for a destructive|more digits",
     # Rules that relate items or fields. A definition must parse, except for IP addresses and numbers inside strings.
     "txn": "each key only once|at most 128|swap the branches|only the outermost",
     ".*RegistryRange": "name the keys to delete|a prefix or an end",
     "setRegistryLimits": "at least 1MiB",
     "changeSet.*": "both added and removed",
     "labelNode": "only one value for the label",
-    "applyApp": "^(?!the definition is not valid|the request body)",
-    "applyApp|followZone|registerInstance": "valid (address|(memory|CPU) limit|readiness)|(unicast|loopback) address",
-    "applyApp|followZone": "is not a valid schedule",
+    "(apply|deploy)App": "^(?!the definition is not valid|the request body)",
+    "(apply|deploy)App|followZone|registerInstance": (
+        "valid (address|(memory|CPU) limit|readiness)|(unicast|loopback) address"
+    ),
+    "(apply|deploy)App|followZone": "is not a valid schedule",
 }
 
 
@@ -80,7 +82,7 @@ def before_call(_: Any, case: Any, _options: Any) -> None:
     if isinstance(case.body, dict) and repr(integers(case.body)) != repr(case.body):
         case.body = integers(case.body)
     path = case.path_parameters or {}
-    if case.operation.definition.raw["operationId"] == "applyApp" and "name" in case.body:
+    if case.operation.definition.raw["operationId"] in ("applyApp", "deployApp") and "name" in case.body:
         case.body = {**case.body, "name": path["name"]}
     for name in {"key", "name", "service"} & set(path):
         if case.method == "GET" and len(path[name]) % 2 == 1:

@@ -17,6 +17,8 @@ use serde_json::{Map, Value, json};
 
 /// The full id of a node or a store, a hash, or a public key.
 const ID: &str = "^[0-9a-fA-F]{64}$";
+/// What an alias must not be, because it would be read as a public key or the start of an id.
+const LIKE_AN_ID: &str = "^(npub|[0-9a-fA-F]{8,}$)";
 const SEMVER: &str = r"^[vV]?(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})(-(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*)(\.(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*))*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$";
 const STORE_NAME: &str = "^[a-z0-9][a-z0-9_.-]*$";
 const HEX: &str = "^([0-9a-fA-F]{2})*$";
@@ -166,6 +168,9 @@ fn of_commands() -> Vec<Constraints> {
     let store_name = json!({
         "pattern": STORE_NAME, "maxLength": MAX_STORE_NAME_BYTES, "not": { "const": "main" },
     });
+    let alias = json!({
+        "pattern": r"^[^\x00-,/:-@\[-^`{-\x7f]+$", "maxLength": 64, "not": { "pattern": LIKE_AN_ID },
+    });
     let maintainers = json!({
         "keys": { "items": { "pattern": ID }, "minItems": 1, "maxItems": MAX_MAINTAINERS },
         "threshold": { "minimum": 1, "maximum": MAX_MAINTAINERS },
@@ -182,11 +187,7 @@ fn of_commands() -> Vec<Constraints> {
         ("Follow", zone_ticket.clone(), Value::Null),
         ("Witness", zone_ticket, Value::Null),
         ("UseMirror", mirror, Value::Null),
-        (
-            "Alias",
-            json!({ "name": { "pattern": r"^[^\x00-,/:-@\[-^`{-\x7f]+$", "maxLength": 64 } }),
-            Value::Null,
-        ),
+        ("Alias", json!({ "name": alias }), Value::Null),
         ("NewStore", json!({ "name": store_name }), Value::Null),
         (
             "NewToken",

@@ -103,6 +103,17 @@ async fn a_followed_log_shows_a_line_that_has_no_end() {
 }
 
 #[test]
+fn waiting_for_a_stopped_application_is_refused() {
+    let (node, shop) = cluster_of_one();
+    let apply = ["app", "apply", "--wait", &shop.file("exec sleep 1000", "")];
+    node.run(&apply).ok();
+    node.run(&["app", "stop", "shop"]).ok();
+    let refused = node.run(&apply);
+    assert_eq!(refused.code, 4, "{}", refused.err);
+    assert!(refused.err.contains("stopped by an operator"), "{}", refused.err);
+}
+
+#[test]
 fn a_shown_definition_is_applied_unchanged() {
     let (node, shop) = cluster_of_one();
     node.run(&["app", "show", "shop"]).refused(3);

@@ -54,7 +54,7 @@ impl Apps<'_> {
             let Some(number) = number else {
                 match is_working(&view, name) && status.state == "ready" {
                     true => return Ok(()),
-                    false => check_hopeful(&status)?,
+                    false => check_hopeful(&status, Code::Refused)?,
                 }
                 sleep(POLL_INTERVAL).await;
                 continue;
@@ -70,7 +70,7 @@ impl Apps<'_> {
                 return self.conclude(&view, &names, deploy).await;
             };
             if deploy.kind != Kind::Deploy && !app.runs() {
-                check_hopeful(&status)?;
+                check_hopeful(&status, Code::Failed)?;
             }
             let text = explain(&view, &names, deploy, step, &status);
             if text != last {
@@ -179,12 +179,12 @@ fn parts(Deploy { definition, .. }: &Deploy) -> Vec<Option<&'static str>> {
 }
 
 /// Fails if an application that has no deploy in progress will not become ready by itself.
-fn check_hopeful(status: &AppDoc) -> Result<(), Failure> {
+fn check_hopeful(status: &AppDoc, code: Code) -> Result<(), Failure> {
     if ["ready", "starting", "stopping"].contains(&status.state.as_str()) {
         return Ok(());
     }
     let AppDoc { name, state, why, .. } = status;
-    Err(Failure::failed(format!("`{name}` is not ready: {}", why.as_ref().unwrap_or(state))))
+    Err(Failure::new(code, format!("`{name}` is not ready: {}", why.as_ref().unwrap_or(state))))
 }
 
 fn locate(names: &NodeNames, Cause { why, node, .. }: &Cause) -> String {
