@@ -278,6 +278,7 @@ def secrets_reach_only_the_program_and_an_encrypted_backup(site: Site) -> None:
 
     bare = site.start_node("bare", 1)
     assert "quorate secret set PASSWORD" in bare.run("backup", "restore", site.directory / "plain.backup", "--stopped")
+    assert "quorate secret set PASSWORD" in bare.run("app", "status", "notes")
     bare.stop()
     site.nodes = [site.start_node(name, number) for number, name in enumerate(["dan", "eve"], 1)]
     dan, eve = site.nodes

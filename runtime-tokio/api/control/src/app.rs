@@ -316,7 +316,7 @@ impl Apps<'_> {
         for app in view.apps().filter(|(app_name, _)| wanted(app_name)) {
             is_found = true;
             let mut doc = health::assess(&view, &names, &members, app);
-            restoring::annotate(self.registry.cluster(), &mut doc).await;
+            restoring::annotate(self.registry.cluster(), &view, &mut doc).await;
             self.send(AppAnswer::App(Box::new(doc))).await?;
         }
         name.filter(|_| !is_found).map_or(Ok(()), |name| Err(missing(name)))

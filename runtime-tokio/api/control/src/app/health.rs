@@ -431,7 +431,7 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
     let newer = view.unread().filter(|name| view.app(name).is_none()).map(unreadable_app_status);
     let mut all: Vec<AppDoc> = readable.chain(newer).collect();
     for app in &mut all {
-        super::restoring::annotate(&hosted.node.cluster(), app).await;
+        super::restoring::annotate(&hosted.node.cluster(), &view, app).await;
     }
     let exposed = exposed_directories(&hosted.data, &view);
     for (doc, (name, app)) in all.iter_mut().zip(view.apps()) {

@@ -43,7 +43,7 @@ impl Overview {
         let mut apps = Vec::new();
         for (name, app) in view.apps() {
             let mut doc = health::assess(&view, &names, &members, (name, app));
-            restoring::annotate(&cluster, &mut doc).await;
+            restoring::annotate(&cluster, &view, &mut doc).await;
             doc.moves = moves.of(name);
             apps.push((crate::concealment::filter(doc), moves.totals(name)));
         }

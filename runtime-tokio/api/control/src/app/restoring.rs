@@ -1,6 +1,6 @@
 //! Reports the [mark](quorate_core::procedures::mark) of an unfinished restore.
 
-use quorate_core::apps::record::RESTORING;
+use quorate_core::apps::record::{RESTORING, View};
 pub(crate) use quorate_core::procedures::explain_unfinished_restore as explanation;
 use quorate_runtime_tokio::node::cluster::{Cluster, Read};
 
@@ -11,9 +11,10 @@ pub(crate) fn marked_by(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.strip_prefix(RESTORING.as_bytes())?).ok()
 }
 
-/// Adds a warning to the status of a marked or held application, in place of the advice to start it.
-pub(super) async fn annotate(cluster: &Cluster, app: &mut AppDoc) {
+/// Adds what a restore has left to do to the status. A mark or a hold replaces the advice to start the application.
+pub(super) async fn annotate(cluster: &Cluster, view: &View, app: &mut AppDoc) {
     super::holds::annotate(cluster, app).await;
+    super::secrets::annotate(cluster, view, app).await;
     if let Ok((_, Some(_))) = cluster.get(format!("{RESTORING}{}", app.name), Read::Local).await {
         (app.why, app.help) = (None, None);
         app.warnings.push(explanation(&app.name));

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use quorate_app_host::secrets::{self, SecretError, Secrets};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{Key, View, encode};
+use quorate_core::apps::record::{App, Key, View, encode};
 use quorate_core::apps::secrets::{SecretName, users};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::{
-    ClusterError, Compare, Op, Read, Relation, Subject, Txn, WriteOptions,
+    Cluster, ClusterError, Compare, Op, Read, Relation, Subject, Txn, WriteOptions,
 };
 use quorate_secrets::{MAX_VALUE_BYTES, Value};
 use tokio::time::{Instant, sleep};
 
 use super::{Apps, MAX_ATTEMPTS, POLL_INTERVAL};
 use crate::hosted::Hosted;
-use crate::protocol::app::AppAnswer;
+use crate::protocol::app::{AppAnswer, AppDoc};
 use crate::protocol::deploy::SecretDoc;
 use crate::protocol::{Code, Failure};
 
@@ -233,4 +233,27 @@ pub(crate) async fn missing(
     let known = Secrets::new(&hosted.node).load(read).await?;
     let unset = definition.all_secrets().find(|name| known.get(name.as_str()).is_none());
     Ok(unset.map(|name| SecretError::Missing(name.to_string())))
+}
+
+/// Names a secret that `definition` needs, and how to provide it.
+pub(crate) fn missing_secret(definition: &Definition, secret: &SecretName) -> String {
+    match definition.stack.iter().any(|it| it.project == *secret) {
+        true => format!(
+            "the Compose project of `{}`, which is a secret: run `quorate deploy` with its files, which \
+             continues with the restored data",
+            definition.name
+        ),
+        false => format!("the secret {secret}: run `quorate secret set {secret}`"),
+    }
+}
+
+/// Warns of the secrets that a stopped application lacks. One that should run fails with the same advice.
+pub(super) async fn annotate(cluster: &Cluster, view: &View, app: &mut AppDoc) {
+    let record = app.name.parse().ok().and_then(|name| view.app(&name));
+    let Some(App { definition, stopped: true, .. }) = record else { return };
+    for name in definition.all_secrets() {
+        if let Ok((_, None)) = cluster.get(secrets::key(name.as_str()), Read::Local).await {
+            app.warnings.push(format!("the cluster lacks {}", missing_secret(definition, name)));
+        }
+    }
 }

@@ -10,10 +10,8 @@ use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::{Contents, FileOwner, Part};
 use quorate_core::apps::artifact::key_prefix;
-use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
-use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::ShortIds;
 use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
@@ -23,6 +21,7 @@ use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
+use crate::app::secrets::missing_secret;
 use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
 use crate::failures::node_failure;
@@ -255,18 +254,6 @@ pub(super) fn shared_snapshots_advice(app: &App) -> Option<String> {
     Some(format!(
         "if the original `{name}` still runs, change `snapshots.to` of this copy: both would write to {location}"
     ))
-}
-
-/// Names a secret that `definition` needs, and how to provide it.
-pub(super) fn missing_secret(definition: &Definition, secret: &SecretName) -> String {
-    match definition.stack.iter().any(|it| it.project == *secret) {
-        true => format!(
-            "the Compose project of `{}`, which is a secret: run `quorate deploy` with its files, which \
-             continues with the restored data",
-            definition.name
-        ),
-        false => format!("the secret {secret}: run `quorate secret set {secret}`"),
-    }
 }
 
 /// Returns advice for each secret that `saved` needs and the cluster lacks.

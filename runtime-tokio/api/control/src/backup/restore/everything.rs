@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use crate::backup::app::missing_secret;
+use crate::app::secrets::missing_secret;
 use bytes::Bytes;
 use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::{Contents, Origin};
