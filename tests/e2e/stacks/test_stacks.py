@@ -253,6 +253,14 @@ class Stacks(unittest.TestCase):
         site.ask_engine(primary, "DELETE", f"/containers/{self.ids(primary)['db']}?force=true")
         until("the stack has a database again", lambda: self.read("db") == "rows of shop", 90)
 
+    def test_a_failed_release_command_fails_the_deploy(self) -> None:
+        site = self.site
+        self.deploy(self.project(), "--host", "shop.test")
+        broken = self.project(text=SHOP + 'x-quorate: {release: "exit 3"}', version="2")
+        self.assertIn("exited with code 3", self.refusal(broken))
+        listed = site.ask_engine(site.primary("shop"), "GET", "/containers/json?all=true")
+        self.assertEqual([it for it in listed if it["Labels"].get("com.docker.compose.oneoff") == "True"], [])
+
     def test_bad_input_leaves_the_old_version_serving(self) -> None:
         site = self.site
         with_port = SHOP.replace('"8080:8000"', '"8080:8000", "2222:22"')

@@ -71,14 +71,8 @@ pub(in crate::backend) async fn run(
     if is_running {
         command.arg("exec");
     } else {
-        command.args([
-            "--progress",
-            "quiet",
-            "run",
-            "--rm",
-            "--name",
-            &stack.container_of(one_off),
-        ]);
+        // With `--rm`, Podman before 4.6 reports every exit code as 0. The container is removed below.
+        command.args(["--progress", "quiet", "run", "--name", &stack.container_of(one_off)]);
     }
     command.args((!one_off.has_terminal).then_some("-T")).args(["--env", &marker(one_off)]);
     if let Some(job) = task.definition.env.get("QUORATE_JOB") {
