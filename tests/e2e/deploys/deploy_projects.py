@@ -44,13 +44,14 @@ class Project(ABC):
         self._migrations = [FIRST_MIGRATION]
         shutil.copytree(SOURCES / self.name, self._source, ignore=shutil.ignore_patterns("__pycache__"))
         if is_container:
-            write_base_layer(self._base_layer, self._runtime(), self._installed())
+            write_base_layer(self._base_layer, self._runtime(), self.installed())
         else:
-            shutil.copytree(self._installed(), self._source / self.libraries, symlinks=True)
+            shutil.copytree(self.installed(), self._source / self.libraries, symlinks=True)
         self.file.write_text("\n".join([*self._definition(is_container, has_database), ""]))
 
+    @classmethod
     @abstractmethod
-    def _install(self, folder: Path) -> None: ...
+    def _install(cls, folder: Path) -> None: ...
 
     @abstractmethod
     def _runtime(self) -> list[Path]:
@@ -59,15 +60,17 @@ class Project(ABC):
     @abstractmethod
     def _write_migrations(self, folder: Path, statements: list[str]) -> None: ...
 
-    def _installed(self) -> Path:
-        folder = TARGET / "tools" / f"deploys-{self.name}"
+    @classmethod
+    def installed(cls) -> Path:
+        """Returns the directory of the packages. The first call downloads them."""
+        folder = TARGET / "tools" / f"deploys-{cls.name}"
         stamp = folder / ".installed"
-        if not stamp.exists() or stamp.read_text() != " ".join(self.packages):
+        if not stamp.exists() or stamp.read_text() != " ".join(cls.packages):
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir(parents=True)
-            self._install(folder)
-            stamp.write_text(" ".join(self.packages))
-        return folder / self.libraries
+            cls._install(folder)
+            stamp.write_text(" ".join(cls.packages))
+        return folder / cls.libraries
 
     def _definition(self, is_container: bool, has_database: bool) -> list[str]:
         lines = [f'name = "{NAME}"', f'http = {{ port = {PORT}, host = "{HOST}" }}', 'start_within = "10s"']
@@ -111,10 +114,11 @@ class Django(Project):
     migrate = "venv/bin/python django_shop.py migrate"
     settings = (f'ready = "http://127.0.0.1:{PORT}/"',)
 
-    def _install(self, folder: Path) -> None:
+    @classmethod
+    def _install(cls, folder: Path) -> None:
         run(PYTHON, "-m", "venv", "--without-pip", folder / "venv")
         pip = [sys.executable, "-m", "pip", "--python", folder / "venv/bin/python"]
-        run(*pip, "install", *self.packages, timeout=INSTALL_TIMEOUT_S)
+        run(*pip, "install", *cls.packages, timeout=INSTALL_TIMEOUT_S)
 
     def _runtime(self) -> list[Path]:
         return [Path(PYTHON), Path(run(PYTHON, "-c", "import os; print(os.path.dirname(os.__file__))").strip())]
@@ -137,9 +141,10 @@ class Express(Project):
     serve = "/usr/bin/node server.js"
     migrate = "/usr/bin/node migrate.js"
 
-    def _install(self, folder: Path) -> None:
+    @classmethod
+    def _install(cls, folder: Path) -> None:
         npm = require("npm", "npm")
-        run(npm, "install", "--no-audit", "--prefix", folder, *self.packages, timeout=INSTALL_TIMEOUT_S)
+        run(npm, "install", "--no-audit", "--prefix", folder, *cls.packages, timeout=INSTALL_TIMEOUT_S)
 
     def _runtime(self) -> list[Path]:
         # Debian's build keeps a part of its JavaScript outside the executable.

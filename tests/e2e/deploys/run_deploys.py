@@ -210,6 +210,9 @@ def main() -> None:
     parser.add_argument("--broken", type=int, default=20, help="broken deploys, with each fault in turn")
     parser.add_argument("--kill", choices=["client", "primary"], help="kill this in each deploy, at each step in turn")
     options = parser.parse_args()
+    # The machines' network has no route to a registry.
+    for app in options.apps:
+        PROJECTS[app].installed()
     prepare()
     combinations = itertools.product(options.apps, options.forms, options.data)
     problems = [it for combination in combinations for it in run_campaign(options, *combination)]
