@@ -86,9 +86,9 @@ pub(crate) fn runtime(cx: &Context) -> Result {
     test(cx, RUNTIME, &cx.args_or(&[]))
 }
 
-/// The unit tests of the three front ends, for which each is compiled a second time.
+/// The unit tests of the four front ends, for which each is compiled a second time.
 pub(crate) fn front_ends(cx: &Context) -> Result {
-    let selection = "-p quorate -p quorate-control -p quorate-http --lib";
+    let selection = "-p quorate -p quorate-control -p quorate-etcd -p quorate-http --lib";
     test(cx, selection, &cx.args_or(&[]))
 }
 
