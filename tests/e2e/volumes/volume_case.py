@@ -67,7 +67,8 @@ class Case(unittest.TestCase):
 
     def await_point(self) -> str:
         """Returns a time whose restore point has the current state."""
-        time.sleep(12)
+        # A point is recorded within ten seconds, and one that follows within five may replace it.
+        time.sleep(17)
         return now()
 
     def await_clean(self, machine: int) -> None:
