@@ -13,13 +13,15 @@ const JOURNAL_MAGIC: [u8; 4] = [0xc0, 0x3b, 0x39, 0x98];
 /// An image that was made elsewhere may have blocks of this many bytes.
 const SMALLEST_BLOCK: u64 = 1_024;
 
-/// Returns whether a write at `offset` may commit a transaction of the journal.
+/// Returns whether a write at `offset` may commit a transaction of the journal, or record an error.
 ///
 /// With `data=journal`, nothing else makes data durable. An fsync goes on to write the same data to its
 /// place, and flushes again. That flush only orders writes, as a volume does anyway, so it need not wait.
+/// The kernel records an inconsistency in the superblock, and writes nothing after that.
 #[must_use]
 pub fn may_commit(offset: u64, data: &[u8]) -> bool {
-    !offset.is_multiple_of(SMALLEST_BLOCK)
+    offset <= OFFSET as u64
+        || !offset.is_multiple_of(SMALLEST_BLOCK)
         || data.chunks(SMALLEST_BLOCK as usize).any(|block| block.starts_with(&JOURNAL_MAGIC))
 }
 
@@ -48,5 +50,20 @@ impl Superblock {
         let is_valid = magic_and_state & 0xffff == MAGIC && bytes <= MAX_VOLUME_BYTES;
         let is_unclean = word(0x60)? & FEATURE_RECOVER != 0;
         is_valid.then_some(Superblock { bytes, has_errors, is_unclean })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flush_waits_for_the_journal_and_the_superblock_but_not_for_data() {
+        let mut block = [7; 4_096];
+        assert!(!may_commit(4_096, &block));
+        assert!(may_commit(0, &block));
+        assert!(may_commit(1_024, &block[..1_024]));
+        block[..4].copy_from_slice(&JOURNAL_MAGIC);
+        assert!(may_commit(4_096, &block));
     }
 }
