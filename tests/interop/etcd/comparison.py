@@ -153,6 +153,10 @@ def is_inverted(request: Json) -> bool:
     return end not in (b"", b"\0") and end <= key
 
 
+def is_leased_put(operation: Json) -> bool:
+    return bool((operation.get("request_put") or {}).get("lease"))
+
+
 class Trial:
     def __init__(self, etcd: Client, quorate: Client, seed: int, mode: str) -> None:
         """`mode` is `kv`, `auth` for users whose rights change, or `json` for other spellings."""
@@ -237,6 +241,11 @@ class Trial:
             return "kv/txn: Quorate needs a login for a transaction without keys"
         if path == "kv/txn" and is_denial(ours) and not theirs and any("request_txn" in it for it in parts):
             return "kv/txn: etcd does not check the rights for a nested transaction"
+        if path == "kv/txn" and "permission denied" in ours and not theirs and any(map(is_leased_put, parts)):
+            return "kv/txn: etcd does not check the rights for the keys of a put's lease"
+        is_denied_watch = "permission denied" in actual.get("cancel_reason", "") and not expected.get("canceled")
+        if is_denied_watch and request.get("range_end") == "AA==":
+            return "watch: etcd checks only the first key of a range without an end"
         if theirs or ours:
             return f"{path}: etcd: {theirs or 'succeeds'} | Quorate: {ours or 'succeeds'}"
         sorts = [it for it in parts if it.get("sort_target") not in (None, 0, "KEY")]

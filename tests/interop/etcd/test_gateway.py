@@ -14,7 +14,7 @@ from test_users import enable
 
 MANUAL = " ".join((ROOT / "docs/reference/etcd.md").read_text().split())
 FLAGS = ["--bcrypt-cost=4", "--unsafe-no-fsync", "--auth-token-ttl=36000", "--auto-compaction-retention=100h"]
-DENIED = r"HTTP \d+, \d+, etcdserver: (permission denied|user name is empty)"
+DENIED = r"HTTP \d+, \d+, etcdserver: (permission denied|user name is empty|authentication failed.*)"
 
 # A pattern for the name of a kind of difference, and the words with which the manual describes it.
 DOCUMENTED = {
@@ -28,6 +28,8 @@ DOCUMENTED = {
     "kv, watch: etcd denies a range that ends before.*": "a range that ends before it begins",
     "kv/txn: Quorate needs a login for a transaction without keys": "a transaction without keys",
     "kv/txn: etcd does not check the rights for a nested transaction": "every branch of a nested transaction",
+    "kv/txn: etcd does not check the rights for the keys of a put's lease": "a put with a lease in a transaction",
+    "watch: etcd checks only the first key of a range without an end": "a watch of all keys from one on",
     "json: Quorate accepts a line break in base64": "line breaks in base64",
     "json: Quorate does not check the type of `physical`": "any value for `physical`",
     rf"kv/compaction: etcd: ({DENIED} \| Quorate: succeeds|succeeds \| Quorate: {DENIED})": "and compact only if",
