@@ -218,8 +218,10 @@ class Stacks(unittest.TestCase):
   tcp: [{listen: 15432, service: db, port: 5432}]
   routes: [{path: /db, service: db, port: 5432, strip_path: true}]
 """
-        self.deploy(self.project(text=SHOP + more))
-        self.deploy(self.project(text=SHOP + more, version="2"))
+        # Podman stops a container before it removes it by force, and `db` then exits with 0.
+        text = SHOP.replace("\n  db:\n", "\n  db:\n    restart: always\n") + more
+        self.deploy(self.project(text=text))
+        self.deploy(self.project(text=text, version="2"))
         primary = site.primary("shop")
         other = site.other_than(primary)
         self.assertEqual(self.read("/uploads/released"), "rows of shop")
