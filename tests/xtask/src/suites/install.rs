@@ -73,7 +73,7 @@ pub(crate) fn and_run(cx: &Context) -> Result {
     let value = quorate().args(["get", "colour"]).read()?;
     ensure(value == "green", format!("wrote `green`, and read `{value}`"))?;
     ensure(node.try_wait()?.is_none(), "the node exited")?;
-    let tutorial = repository.join("docs/guides/web-tutorial.md");
-    cmd!(cx.sh, "python3 {repository}/tests/e2e/guides/run_guides.py {binary} {tutorial}").run()?;
+    let pages = ["README.md", "docs/guides/web-tutorial.md"].map(|page| repository.join(page));
+    cmd!(cx.sh, "python3 {repository}/tests/e2e/guides/run_guides.py {binary} {pages...}").run()?;
     Ok(cmd!(cx.sh, "{binary} sim run --seeds 1").run()?)
 }
