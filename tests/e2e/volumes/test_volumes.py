@@ -5,15 +5,17 @@ QUORATE=BINARY PYTHONPATH=tests/harness python3 -m unittest discover -s tests/e2
 
 import json
 import os
+import re
 import signal
 import time
 import unittest
+from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from quorate_harness import Node, free_address, run, until
+from quorate_harness import Failure, Node, free_address, run, until
 from volume_case import BINARY, MB, Case
 from volume_site import FILE_SERVER, HTTP, NAME, Site, isolate, machines
 
@@ -337,8 +339,8 @@ class Clusters(unittest.TestCase):
         until("it runs there", lambda: node.succeeds("app", "exec", NAME, "--", "true"))
         return node.run(*command)
 
-    def founded(self, name: str) -> Node:
-        node = self.node(name)
+    def founded(self, name: str, **options: Any) -> Node:
+        node = self.node(name, **options)
         node.run("cluster", "init")
         node.retry("app", "apply", self.definition)
         self.shell(node, "echo first > log; head -c 20000000 /dev/urandom > large; sha1sum large > sum")
@@ -374,6 +376,40 @@ class Clusters(unittest.TestCase):
         [image] = quarantine.iterdir()
         run("e2fsck", "-p", "-E", "journal_only", image)
         self.assertIn("lost", run("debugfs", "-R", "cat /data/log", image))
+
+    def test_the_last_process_of_a_mount_namespace_can_be_killed(self) -> None:
+        node = self.founded("alone", wrapper=["unshare", "--mount"])
+        own = Path(f"/proc/{node.process.pid}")
+        namespace = (own / "ns/mnt").readlink()
+        [device] = re.findall(r" 0:(\d+) .* fuse\.quorate ", (own / "mountinfo").read_text())
+
+        def kill_others(name: str = "") -> bool:
+            """Returns whether none was left."""
+            count = 0
+            for process in set(Path("/proc").glob("[0-9]*")) - {own}:
+                with suppress(OSError):
+                    if (process / "ns/mnt").readlink() == namespace and name in (process / "comm").read_text():
+                        os.kill(int(process.name), signal.SIGKILL)
+                        count += 1
+            return count == 0
+
+        def is_alone() -> bool:
+            # A helper cannot exit while the node is stopped, and a running node would unmount without its program.
+            node.process.send_signal(signal.SIGCONT)
+            until("there is no helper", lambda: kill_others("quorate-volume"), interval_s=0.001)
+            node.process.send_signal(signal.SIGSTOP)
+            kill_others()
+            time.sleep(1)
+            return kill_others()
+
+        until("only the node is left", is_alone)
+        node.process.kill()
+        try:
+            until("the node has exited", lambda: node.process.poll() is not None, 30)
+        except Failure:
+            # Otherwise the node would stay, and every `sync` on this machine would wait for it.
+            run("unshare", "--mount", "sh", "-c", f"mount -t fusectl none /mnt && echo 1 > /mnt/{device}/abort")
+            raise
 
     def test_a_machine_that_cannot_have_volumes_says_why(self) -> None:
         node = self.node("limited", wrapper=["setpriv", "--bounding-set", "-sys_admin"])

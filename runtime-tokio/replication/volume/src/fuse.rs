@@ -34,6 +34,9 @@ struct Served(Arc<dyn Device>);
 pub fn serve(device: Arc<dyn Device>, directory: &Path) -> io::Result<PathBuf> {
     // `mount` reuses a loop device whose file has the same name, even that of a dead connection.
     let name = format!("image-{:x}", getrandom::u64().map_err(io::Error::other)?);
+    // The last process of a mount namespace unmounts the volumes as it exits, before its files are closed, and
+    // would wait forever for its own connection. This file keeps the namespace until they are.
+    let namespace = File::open("/proc/self/ns/mnt")?;
     let connection = File::options().read(true).write(true).open("/dev/fuse")?;
     let options = format!("fd={},rootmode=40700,user_id=0,group_id=0", connection.as_raw_fd());
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
@@ -44,7 +47,8 @@ pub fn serve(device: Arc<dyn Device>, directory: &Path) -> io::Result<PathBuf> {
     // parent keeps other users from the file.
     let session = Session::from_fd(Served(device), connection.into(), SessionACL::All, config)?;
     // It ends with an error after an abort, which the users of the file see for themselves.
-    thread::Builder::new().name("volume-device".to_owned()).spawn(move || drop(session.run()))?;
+    let run = move || drop((session.run(), namespace));
+    thread::Builder::new().name("volume-device".to_owned()).spawn(run)?;
     Ok(directory.join(name))
 }
 
