@@ -153,16 +153,22 @@ class Campaign:
         self._acknowledged |= {it.note for it in exchanges if it.note and it.status == 200}
         failed = [it for it in exchanges if it.status != 200]
         if lost_at:
-            failed = [it for it in failed if not (it.note and it.status == 502 and it.began < lost_at + LOST_POST_S)]
+            failed = [it for it in failed if not (is_unrepeatable(it) and it.began < lost_at + LOST_POST_S)]
         if failed and not self._has_database:
             first = failed[0]
             yield f"{len(failed)} requests have failed, first a {first.method} with {first.status} {first.text[:200]!r}"
 
     def check_notes(self) -> None:
-        status, text = request(1, "GET", "/notes")
+        # That machine may just have been restarted.
+        status, text = until("the ingress listens", lambda: request(1, "GET", "/notes"), tolerate=(OSError,))
         missing = self._acknowledged - set(text.split())
         if status != 200 or missing or not self._acknowledged:
             self.problems.append(f"{len(missing)} of {len(self._acknowledged)} notes are missing, status {status}")
+
+
+def is_unrepeatable(exchange: Exchange) -> bool:
+    """Returns whether the program may have processed a POST, or had begun its response."""
+    return (exchange.note is not None and exchange.status == 502) or exchange.text.startswith("IncompleteRead")
 
 
 def summarize(exchanges: list[Exchange], version: Version, began: float) -> str:
