@@ -179,7 +179,7 @@ class MariaDb(Sql):
     def script(self) -> str:
         return f"""
             cd {DATA}
-            [ -d db ] || mariadb-install-db --no-defaults --datadir="$PWD/db"
+            [ -d db ] || {{ rm -rf new && mariadb-install-db --no-defaults --datadir="$PWD/new" && mv new db; }}
             exec /usr/sbin/mariadbd --no-defaults --datadir="$PWD/db" --port={PORT} --socket=socket \\
                 --skip-grant-tables --skip-name-resolve
         """
