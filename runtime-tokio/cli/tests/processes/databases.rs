@@ -217,6 +217,9 @@ async fn a_corrupt_replica_is_repaired_before_it_takes_over() {
         is_noticed && all_replicas_in_sync(shop)
     };
     nodes[holder].until_shop("the corrupt file is quarantined and copied again", is_repaired).await;
+    // On a busy machine, the lease may have ended meanwhile.
+    nodes[holder].run(&["app", "move", "shop", &nodes[holder].id, "--wait"]).ok();
+    nodes[holder].until_shop("all have copies after that", all_replicas_in_sync).await;
     nodes[holder].run(&["node", "cordon", &nodes[other].id]).ok();
     nodes[holder].kill();
     let id = nodes[next].id.clone();
