@@ -29,7 +29,7 @@ DOCUMENTED = {
     "kv/txn: Quorate needs a login for a transaction without keys": "a transaction without keys",
     "kv/txn: etcd does not check the rights for a nested transaction": "every branch of a nested transaction",
     "kv/txn: etcd does not check the rights for the keys of a put's lease": "a put with a lease in a transaction",
-    "watch: etcd checks only the first key of a range without an end": "a watch of all keys from one on",
+    "watch: etcd checks only the first key of a range without an end": "a watch with `--from-key`",
     "json: Quorate accepts a line break in base64": "line breaks in base64",
     "json: Quorate does not check the type of `physical`": "any value for `physical`",
     rf"kv/compaction: etcd: ({DENIED} \| Quorate: succeeds|succeeds \| Quorate: {DENIED})": "and compact only if",

@@ -11,7 +11,8 @@ pub(crate) fn marked_by(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.strip_prefix(RESTORING.as_bytes())?).ok()
 }
 
-/// Adds what a restore has left to do to the status. A mark or a hold replaces the advice to start the application.
+/// Adds warnings about the steps that remain after a restore. If a start could serve wrong data, the
+/// advice to start the application is removed.
 pub(super) async fn annotate(cluster: &Cluster, view: &View, app: &mut AppDoc) {
     super::holds::annotate(cluster, app).await;
     super::secrets::annotate(cluster, view, app).await;

@@ -247,13 +247,13 @@ pub(crate) fn missing_secret(definition: &Definition, secret: &SecretName) -> St
     }
 }
 
-/// Warns of the secrets that a stopped application lacks. One that should run fails with the same advice.
+/// Adds a warning for each missing secret of a stopped application. A running one reports it when its start fails.
 pub(super) async fn annotate(cluster: &Cluster, view: &View, app: &mut AppDoc) {
     let record = app.name.parse().ok().and_then(|name| view.app(&name));
     let Some(App { definition, stopped: true, .. }) = record else { return };
     for name in definition.all_secrets() {
         if let Ok((_, None)) = cluster.get(secrets::key(name.as_str()), Read::Local).await {
-            app.warnings.push(format!("the cluster lacks {}", missing_secret(definition, name)));
+            app.warnings.push(format!("it is missing {}", missing_secret(definition, name)));
         }
     }
 }
