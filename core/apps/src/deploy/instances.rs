@@ -56,6 +56,18 @@ pub(super) fn is_down(view: &View, name: &Name) -> bool {
     !view.reports(name).any(|(_, report)| is_active(report.state))
 }
 
+/// Returns whether the program is between two nodes, and nothing suggests that it will not start.
+pub(super) fn is_failing_over(view: &View, app: &App) -> bool {
+    let is_on_its_way = |report: &Report| match report.state {
+        _ if report.failures > 0 => false,
+        State::StandingBy => report.why.is_empty(),
+        State::Starting | State::Stopping => true,
+        State::Waiting | State::Ready | State::Pausing | State::Failed => false,
+    };
+    let reports = view.live_reports(&app.definition.name);
+    app.runs() && !reports.is_empty() && reports.iter().all(|(_, it)| is_on_its_way(it))
+}
+
 /// Returns a node's reason for not starting the program.
 pub(super) fn obstacle<'a>(view: &'a View, name: &Name) -> Option<(NodeId, &'a str)> {
     let mut reasons = Vec::new();

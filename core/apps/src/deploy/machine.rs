@@ -12,8 +12,10 @@ use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::instances::{failures, has_outdated, healthy, is_down, is_working, obstacle, required};
-use super::{Cause, Change, Deploy, Kind, Phase, awaits_first_version, start};
+use super::instances::{
+    failures, has_outdated, healthy, is_down, is_failing_over, is_working, obstacle, required,
+};
+use super::{Cause, Change, Deploy, Kind, Phase, awaits_first_version, ready_versions, start};
 use crate::definition::Definition;
 use crate::record::update::{self, Update};
 use crate::record::{App, View};
@@ -194,12 +196,9 @@ impl Deployer {
             Some(Err(cause)) => return refuse(cause),
             Some(Ok(())) => {}
         }
-        let until = fetch.ended.get_or_insert(at.now).after_ms(SPARE_WAIT_MS);
-        let awaits_spare = start::may_overlap(app, definition) && is_working(at.view, at.name) && {
-            let spares = start::spares(at.view, at.cluster, definition);
-            !spares.is_empty() && spares.iter().all(|(_, stands_by)| !stands_by)
-        };
-        if awaits_spare && at.now < until {
+        let ended = *fetch.ended.get_or_insert(at.now);
+        let until = ended.after_ms(wait_for_overlap_ms(at, app, definition));
+        if at.now < until {
             return Next::Wait(Some(until));
         }
         match start::records(at.view, at.cluster, deploy, at.revision) {
@@ -359,6 +358,25 @@ impl Watch {
         // Outside a trial, the build may be an old one that has recovered long ago.
         let (node, report) = new.find(|(_, it)| stage == Stage::Trial || !it.is_stable())?;
         Some(Cause { why: report.why.clone(), node: Some(Id(node)) })
+    }
+}
+
+/// Returns how long `next` waits for what it needs to start beside the current version: an instance of
+/// that which serves, and a spare. Without them, the site is down until either version is ready.
+fn wait_for_overlap_ms(at: &Moment<'_>, app: &App, next: &Definition) -> u64 {
+    if !start::may_overlap(app, next) {
+        return 0;
+    }
+    if is_working(at.view, at.name) {
+        let spares = start::spares(at.view, at.cluster, next);
+        let is_coming = !spares.is_empty() && spares.iter().all(|(_, stands_by)| !stands_by);
+        return if is_coming { SPARE_WAIT_MS } else { 0 };
+    }
+    let current = &app.definition;
+    let has_worked = ready_versions(at.view, at.name).iter().any(|it| it.definition == *current);
+    match has_worked && is_failing_over(at.view, app) {
+        true => current.ttl.0 + current.start_within.0,
+        false => 0,
     }
 }
 

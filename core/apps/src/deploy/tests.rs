@@ -72,12 +72,21 @@ impl World {
         self.put(&Key::Report(name(), NODE).text(), app.runs().then(|| encode(&report)));
     }
 
-    /// Returns false once the placer has nothing left to do.
-    fn step(&mut self) -> bool {
+    fn report(&mut self, state: State, failures: u32) {
+        let report = Report { state, failures, ..self.view.report(&name(), NODE).unwrap().clone() };
+        self.put(&Key::Report(name(), NODE).text(), Some(encode(&report)));
+    }
+
+    fn next(&mut self) -> Next {
         let World { view, revision, now, .. } = self;
         let name = &name();
         let at = Moment { name, view, revision: *revision, cluster: view, now: *now, wall_ms: 0 };
-        match self.deployer.next(&at) {
+        self.deployer.next(&at)
+    }
+
+    /// Returns false once the placer has nothing left to do.
+    fn step(&mut self) -> bool {
+        match self.next() {
             Next::Wait(None) => return false,
             Next::Wait(Some(until)) => self.now = until,
             Next::Stage(number, ..) => self.deployer.on_staged(number, NODE, Staged::Done),
@@ -267,4 +276,46 @@ fn changes_of_settings_displace_no_program() {
         world.settle();
     }
     assert_eq!(world.target(Some(1)), Ok(&program("old")));
+}
+
+/// Returns a world in which the primary of a site has died, and a second version waits to be deployed.
+fn site_in_failover(state: State, failures: u32) -> World {
+    let http = serde_json::from_str(r#"{"port": 80, "host": "shop.test"}"#).ok();
+    let site = |program| Definition { http: http.clone(), ..version(program) };
+    let mut world = World::default();
+    world.enqueue(&site("one")).unwrap();
+    world.settle();
+    world.enqueue(&site("two")).unwrap();
+    world.report(state, failures);
+    world
+}
+
+#[test]
+fn a_site_finishes_its_failover_before_a_deploy_begins() {
+    for state in [State::StandingBy, State::Starting] {
+        let mut world = site_in_failover(state, 0);
+        world.step();
+        assert!(matches!(world.next(), Next::Wait(Some(_))), "{state:?}");
+        let now = world.now;
+        world.report(State::Ready, 0);
+        world.step();
+        assert_eq!(world.phases(), [Phase::Ready, Phase::Starting]);
+        assert_eq!(world.now, now);
+    }
+}
+
+#[test]
+fn a_deploy_repairs_a_site_that_does_not_return() {
+    let Definition { start_within, ttl, .. } = version("one");
+    let cases = [(State::StandingBy, 0, start_within.0 + ttl.0), (State::Starting, 1, 0)];
+    for (state, failures, wait_ms) in cases {
+        let mut world = site_in_failover(state, failures);
+        let before = world.now;
+        while world.phases() == [Phase::Ready, Phase::Fetching] {
+            assert!(world.step());
+        }
+        assert_eq!(world.now, before.after_ms(wait_ms), "{state:?}");
+        world.settle();
+        assert_eq!(world.phases(), [Phase::Ready, Phase::Ready]);
+    }
 }
