@@ -18,7 +18,7 @@ pub mod clock;
 pub mod fs;
 #[cfg(unix)]
 pub mod limits;
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 #[path = "../../../tests/harness/not_run.rs"]
 mod not_run;
 #[cfg(unix)]
