@@ -338,10 +338,10 @@ pub(super) async fn answer(
     let failed =
         |error: std::io::Error| Failure::storage(format!("cannot read the audit log: {error}"));
     let (of, selected) = (files.clone(), Arc::clone(&query));
-    for (day, skip) in blocking(move || of.plan(&selected)).await.map_err(failed)? {
+    for (day, positions) in blocking(move || of.plan(&selected)).await.map_err(failed)? {
         let (of, selected) = (files.clone(), Arc::clone(&query));
         let records = blocking(move || of.select(day, &selected)).await.map_err(failed)?;
-        for record in records.into_iter().skip(skip) {
+        for record in records.into_iter().take(positions.end).skip(positions.start) {
             send(replies, Reply::Audit(Box::new(record))).await?;
         }
     }

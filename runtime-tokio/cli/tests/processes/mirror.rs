@@ -142,9 +142,17 @@ async fn reads_after_a_restart_wait_for_the_mirror_with_a_timeout() {
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     };
     signal("-STOP");
-    ada.start();
-    assert_eq!(ada.status()["awaits"][0], mirror.id);
-    assert!(ada.run(&["status"]).ok().contains("wait for a sync with the mirror"));
+    // On a busy machine the wait can be over before two commands have run.
+    let shown = (0..10).find_map(|_| {
+        ada.start();
+        let shown = ada.run(&["status"]).ok();
+        if ada.status()["awaits"][0] == mirror.id {
+            return Some(shown);
+        }
+        assert_eq!(ada.terminate(), 0);
+        None
+    });
+    assert!(shown.expect("the status has the wait").contains("wait for a sync with the mirror"));
     assert_eq!(ada.run(&["get", "colour"]).ok(), "colour-3");
     assert_eq!(ada.status()["awaits"], serde_json::json!([]));
     signal("-CONT");

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -237,19 +238,20 @@ impl Files {
         Ok(records)
     }
 
-    /// Returns the days that a query reads, oldest first, each with the number of matches to skip.
-    pub(super) fn plan(&self, query: &AuditQuery) -> io::Result<Vec<(Day, usize)>> {
+    /// Returns the days that a query reads, oldest first, each with the positions of the matches to
+    /// return. They have an end, because more records may arrive before the day is read.
+    pub(super) fn plan(&self, query: &AuditQuery) -> io::Result<Vec<(Day, Range<usize>)>> {
         let days =
             query.since_ms.unwrap_or(0) / DAY_MS..=query.until_ms.unwrap_or(u64::MAX) / DAY_MS;
         let mut plan = Vec::new();
         let mut left = query.limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
         for day in self.sizes()?.into_keys().rev().filter(|day| days.contains(day)) {
             match &mut left {
-                None => plan.push((day, 0)),
+                None => plan.push((day, 0..usize::MAX)),
                 Some(0) => break,
                 Some(left) => {
                     let found = self.select(day, query)?.len();
-                    plan.push((day, found.saturating_sub(*left)));
+                    plan.push((day, found.saturating_sub(*left)..found));
                     *left = left.saturating_sub(found);
                 }
             }
@@ -263,10 +265,23 @@ impl Files {
 mod tests {
     use super::*;
 
+    const PLAIN: &[u8] = br#"{"id":"01","at_ms":5,"node":"n","actor":"owner","source":"node","request_id":"r","action":"join","subject":"","outcome":"succeeded"}"#;
+
+    #[test]
+    fn a_record_that_arrives_during_a_query_does_not_exceed_its_limit() {
+        let data = tempfile::tempdir().unwrap();
+        let files = Files::of(data.path());
+        let record = |id: &str| AuditRecord { id: id.into(), ..parse(PLAIN).next().unwrap() };
+        files.append(&[record("01"), record("02")]).unwrap();
+        let query = AuditQuery { limit: Some(1), ..AuditQuery::default() };
+        let (day, positions) = files.plan(&query).unwrap().remove(0);
+        files.append(&[record("03")]).unwrap();
+        assert_eq!(files.select(day, &query).unwrap()[positions], [record("02")]);
+    }
+
     #[test]
     fn no_flipped_bit_alters_a_record() {
-        let plain = br#"{"id":"01","at_ms":5,"node":"n","actor":"owner","source":"node","request_id":"r","action":"join","subject":"","outcome":"succeeded"}"#;
-        let record = parse(plain).next().expect("a line of an earlier version is read");
+        let record = parse(PLAIN).next().expect("a line of an earlier version is read");
         let mut line = Vec::new();
         encode(&record, &mut line).unwrap();
         assert_eq!(parse(&line).collect::<Vec<_>>(), std::slice::from_ref(&record));
