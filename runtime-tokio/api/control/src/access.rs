@@ -258,7 +258,7 @@ impl Written {
 /// Why a token is not accepted.
 #[derive(Debug)]
 pub enum Rejection {
-    /// With [`Code::Refused`] the token is invalid. Otherwise the node could not verify it.
+    /// With [`Code::Refused`](crate::protocol::Code::Refused) the token is invalid. Otherwise the node could not verify it.
     Failed(Failure),
     /// The token has exceeded its rate, and must wait this long.
     TooFast(Rate, Duration),

@@ -147,7 +147,7 @@ impl Seen {
 }
 
 /// Verifies a presented token and returns its permissions. An invalid token fails with
-/// [`Code::Refused`].
+/// [`Code::Refused`](crate::protocol::Code::Refused).
 pub async fn check(node: &Node, seen: &Seen, presented: &str) -> Result<TokenDoc, Failure> {
     let Some((id, _)) = parts(presented) else {
         return Err(Failure::refused(
