@@ -142,17 +142,19 @@ async fn reads_after_a_restart_wait_for_the_mirror_with_a_timeout() {
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     };
     signal("-STOP");
-    // On a busy machine the wait can be over before two commands have run.
-    let shown = (0..10).find_map(|_| {
-        ada.start();
-        let shown = ada.run(&["status"]).ok();
-        if ada.status()["awaits"][0] == mirror.id {
-            return Some(shown);
-        }
-        assert_eq!(ada.terminate(), 0);
-        None
-    });
-    assert!(shown.expect("the status has the wait").contains("wait for a sync with the mirror"));
+    // On a busy machine the wait can be over before a command has run.
+    let shows_after_a_start = |ada: &mut TestNode, shows: &dyn Fn(&TestNode) -> bool| {
+        (0..10).any(|_| {
+            ada.start();
+            let is_shown = shows(ada);
+            assert_eq!(ada.terminate(), 0);
+            is_shown
+        })
+    };
+    assert!(shows_after_a_start(&mut ada, &|it| it.status()["awaits"][0] == mirror.id));
+    let text = "wait for a sync with the mirror";
+    assert!(shows_after_a_start(&mut ada, &|it| it.run(&["status"]).ok().contains(text)));
+    ada.start();
     assert_eq!(ada.run(&["get", "colour"]).ok(), "colour-3");
     assert_eq!(ada.status()["awaits"], serde_json::json!([]));
     signal("-CONT");

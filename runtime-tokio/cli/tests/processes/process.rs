@@ -13,7 +13,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
@@ -153,22 +153,19 @@ struct RunningNode {
     listens: String,
     /// The JSON document that the node printed at startup.
     banner: Json,
-    /// Reserves the port after the node exits, so that no other test gets it.
+    /// Keeps other tests from the port between this process and the next.
     reserved: Option<TcpSocket>,
 }
 
-impl RunningNode {
-    /// Waits for the process to exit and reserves its port. A bound socket that is not listening
-    /// refuses connections and lets the node bind again.
-    fn wait(&mut self) -> ExitStatus {
-        let status = self.child.wait().unwrap();
-        self.reserved = self.listens.parse().ok().and_then(|address: SocketAddr| {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-            let socket = socket.ok()?;
-            socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).ok().map(|()| socket)
-        });
-        status
-    }
+/// Returns a free address, and the socket that reserves it. A bound socket that is not listening
+/// refuses connections, and still lets the node bind.
+fn reserve_port() -> (String, Option<TcpSocket>) {
+    let address: SocketAddr = conditions::any_port().parse().unwrap();
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    let socket = socket.unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(address).unwrap();
+    (socket.local_addr().unwrap().to_string(), Some(socket))
 }
 
 impl Drop for RunningNode {
@@ -218,9 +215,8 @@ impl TestNode {
 
     /// Starts the node with the command that `made` derives from the default one.
     pub(crate) fn start_as(&mut self, made: impl FnOnce(Command) -> Command) {
-        let _reserved = self.up.as_mut().and_then(|up| up.reserved.take());
-        let listen =
-            self.up.take().map_or(conditions::any_port().to_owned(), |up| up.listens.clone());
+        let earlier = self.up.take().map(|mut up| (up.listens.clone(), up.reserved.take()));
+        let (listen, reserved) = earlier.unwrap_or_else(reserve_port);
         let mut child =
             made(asked(heeding(binary()), &self.data, &["up", "--json", "--listen", &listen]))
                 .envs(self.registry.iter().map(|url| ("QUORATE_REGISTRY", url)))
@@ -233,7 +229,7 @@ impl TestNode {
         assert!(!line.is_empty(), "the node did not start: {}", self.log());
         let banner: Json = serde_json::from_str(&line).unwrap();
         let listens = banner["listens"].as_str().unwrap().to_owned();
-        self.up = Some(RunningNode { child, listens, banner, reserved: None });
+        self.up = Some(RunningNode { child, listens, banner, reserved });
     }
 
     /// Returns the node's log since its last start.
@@ -249,13 +245,13 @@ impl TestNode {
     pub(crate) fn kill(&mut self) {
         let up = self.up.as_mut().expect("the node must have been started");
         up.child.kill().unwrap();
-        up.wait();
+        up.child.wait().unwrap();
     }
 
     /// Waits for the node to exit and returns its exit code.
     pub(crate) fn ended(&mut self) -> i32 {
         let up = self.up.as_mut().expect("the node must have been started");
-        up.wait().code().unwrap_or(-1)
+        up.child.wait().unwrap().code().unwrap_or(-1)
     }
 
     /// Returns the node's listen address for peers.
