@@ -32,6 +32,7 @@ pub mod pem;
 pub mod process;
 #[cfg(unix)]
 pub mod socket;
+#[cfg(unix)]
 #[doc(hidden)]
 pub mod sys;
 #[cfg(unix)]
