@@ -142,8 +142,9 @@ impl<'a> Toolchain<'a> {
             Ok(hosts.filter_map(|line| Some(line.split_once(' ')?.0.into())).collect())
         };
         let mut all = hosts(&[])?;
-        // The allocator only configures a C library, which supports Windows.
-        all.retain(|name| !PORTABLE.contains(&name.as_str()) && name != "quorate-allocator");
+        // The allocator only configures a C library, which supports Windows. The mount is empty there.
+        let compiles = [&PORTABLE[..], &["quorate-allocator", "quorate-mount"]].concat();
+        all.retain(|name| !compiles.contains(&name.as_str()));
         let wrong = &all ^ &hosts(&["--invert", "quorate-platform"])?;
         ensure(
             wrong.is_empty(),
