@@ -2,7 +2,6 @@
 //! unreachable peers. Tests that need network namespaces are skipped, with a notice, unless they
 //! run as root.
 
-use std::ffi::OsStr;
 use std::process::{Command, Stdio};
 
 use tokio::io::copy_bidirectional;
@@ -26,8 +25,8 @@ fn after(script: &str, spaces: &str, command: &Command) -> Command {
     let script = format!("{script} && exec \"$@\"");
     wrapped.args([spaces, "sh", "-c", &script, "sh"]).arg(command.get_program());
     // In its own network namespace, a node can safely listen on all interfaces.
-    let args = command.get_args();
-    wrapped.args(args.map(|arg| if arg == "127.0.0.1:0" { OsStr::new("0.0.0.0:0") } else { arg }));
+    let args = command.get_args().map(|arg| arg.to_str().unwrap());
+    wrapped.args(args.map(|arg| arg.replace("127.0.0.1:", "0.0.0.0:")));
     wrapped.env_remove("RUST_LOG").env_remove("QUORATE_DATA").env("NO_COLOR", "1");
     wrapped.stdin(Stdio::null());
     wrapped
