@@ -3,6 +3,7 @@
 //! An artifact is extracted again once in each run of the node, from the blob that the store verifies, and
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
 
+mod extracted;
 pub(crate) mod scrub;
 mod stack;
 
@@ -44,21 +45,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::RETRY;
 use crate::secrets::{SecretError, Secrets};
+use extracted::{Artifacts, Contents, Extracted};
 
 /// The directory of the extracted artifacts, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
 /// The directory of the secrets' files in a container.
 const SECRETS_INSIDE: &str = "/run/secrets";
-/// Number of an application's artifacts that stay extracted, besides the one that runs.
-const KEPT_ARTIFACTS: usize = 2;
 /// How long to wait for an artifact's key, which may arrive after the definition.
 const KEY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A program that starts again within this time has failed, perhaps because a file is damaged.
-const RESTART_WINDOW: Duration = Duration::from_secs(60);
-/// Number of such restarts after which the artifact is extracted again.
-const SUSPICIOUS_RESTARTS: u32 = 2;
-/// A standby spends at most one part in this many of its time on comparing an artifact's files.
-const COMPARISON_DUTY_CYCLE: u32 = 100;
 
 /// Why an artifact is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,55 +102,6 @@ impl From<NodeError> for ProvisionError {
     }
 }
 
-/// An application's extracted artifacts.
-#[derive(Debug, Default)]
-struct Extracted {
-    /// Their digests, the most recently used last.
-    digests: Vec<String>,
-    /// The one that the program was last started from.
-    started: Option<String>,
-    /// What each had after its extraction.
-    censuses: BTreeMap<String, (Census, Arc<Checksums>)>,
-    /// The file that the scrubber last found deleted or emptied.
-    lost: Option<PathBuf>,
-    /// The time of the last start, and the number of quick restarts that led up to it.
-    restarts: Option<(Instant, u32)>,
-    /// When a standby may next compare the files with their census.
-    compare_at: Option<Instant>,
-}
-
-impl Extracted {
-    /// Notes a start, and returns whether the program has just begun to fail repeatedly.
-    fn note_start(&mut self) -> bool {
-        let recent = self.restarts.filter(|(at, _)| at.elapsed() < RESTART_WINDOW);
-        let count = recent.map_or(0, |(_, count)| count + 1);
-        self.restarts = Some((Instant::now(), count));
-        count == SUSPICIOUS_RESTARTS
-    }
-
-    /// Returns whether none of the artifact's files in `directory` was changed or deleted.
-    async fn is_intact(&mut self, digest: &str, directory: &Path, purpose: Purpose) -> bool {
-        let began = Instant::now();
-        if purpose == Purpose::Deploy
-            || (purpose == Purpose::Standby && self.compare_at > Some(began))
-        {
-            return true;
-        }
-        let Some((census, checksums)) = self.censuses.get(digest).cloned() else { return false };
-        let directory = directory.to_owned();
-        let compare = move || {
-            census.matches(&directory)
-                && !(purpose == Purpose::Start && checksums.is_evidently_damaged(&directory))
-        };
-        let is_intact = spawn_blocking(compare).await.unwrap_or(false);
-        self.compare_at = Some(began + began.elapsed() * COMPARISON_DUTY_CYCLE);
-        if !is_intact {
-            tracing::warn!(digest, "an artifact's files have changed: extracting it again");
-        }
-        is_intact
-    }
-}
-
 /// The artifacts and secrets of a node's applications. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Provisions {
@@ -168,7 +113,7 @@ pub(crate) struct Provisions {
     guard: PathBuf,
     /// Set once a trial of a host name has succeeded.
     has_host_names: Arc<OnceCell<()>>,
-    artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,
+    artifacts: Arc<Mutex<BTreeMap<Name, Arc<Artifacts>>>>,
     /// The directories in which the scrubber has found damage.
     damaged: watch::Sender<BTreeMap<Name, (PathBuf, DamageReporter)>>,
     /// The secrets with which each program was last started.
@@ -374,22 +319,20 @@ impl Provisions {
         let into = directory.clone();
         // The work continues if the caller is cancelled, so that no two extractions overlap.
         let extract = async move {
-            let extracted = Arc::clone(lock(&this.artifacts).entry(app.clone()).or_default());
-            let mut extracted = extracted.lock().await;
-            // A rollback extracts again, or clients would take the older files for unchanged.
-            let is_current = extracted.digests.last() == Some(&digest)
-                || extracted.started.as_ref() == Some(&digest);
-            let starts = purpose == Purpose::Start;
-            let keeps_failing = starts && extracted.note_start();
+            let artifacts = Arc::clone(lock(&this.artifacts).entry(app.clone()).or_default());
+            let mut extracted = artifacts.extracted.lock().await;
+            let keeps_failing = purpose == Purpose::Start && extracted.note_start();
             let damaged =
                 this.damaged.borrow().get(&app).cloned().filter(|_| purpose != Purpose::Deploy);
-            let is_usable = is_current
+            let is_usable = extracted.is_recent(&digest)
                 && damaged.is_none()
                 && !keeps_failing
                 && into.exists()
                 && extracted.is_intact(&digest, &into, purpose).await;
             if !is_usable {
-                this.extract(&app, &digest, &into, &mut extracted).await?;
+                extracted.forget(&digest);
+                drop(extracted);
+                extracted = this.extract_in_turn(&artifacts, &app, &digest, &into).await?;
             }
             if let Some((_, damage)) = damaged {
                 // The damage may have been in an earlier version.
@@ -397,9 +340,7 @@ impl Provisions {
                 this.damaged.send_modify(|all| drop(all.remove(&app)));
                 damage.repaired(u64::MAX);
             }
-            extracted.digests.retain(|it| *it != digest);
-            extracted.digests.push(digest.clone());
-            extracted.started = starts.then_some(digest).or(extracted.started.take());
+            extracted.note_use(&digest, purpose);
             Ok::<(), ProvisionError>(())
         };
         task::spawn(extract).await.map_err(io::Error::other)??;
@@ -415,21 +356,38 @@ impl Provisions {
         Ok(())
     }
 
+    /// Extracts an artifact, unless an extraction that was ahead of this one has done so.
+    async fn extract_in_turn<'a>(
+        &self,
+        artifacts: &'a Artifacts,
+        app: &Name,
+        digest: &str,
+        into: &Path,
+    ) -> Result<tokio::sync::MutexGuard<'a, Extracted>, ProvisionError> {
+        let _turn = artifacts.extraction.lock().await;
+        let mut extracted = artifacts.extracted.lock().await;
+        if extracted.has(digest) {
+            return Ok(extracted);
+        }
+        let kept = extracted.make_room();
+        drop(extracted);
+        let contents = self.extract(app, digest, into, kept).await?;
+        let mut extracted = artifacts.extracted.lock().await;
+        extracted.add(digest);
+        extracted.censuses.insert(digest.to_owned(), contents);
+        Ok(extracted)
+    }
+
+    /// Deletes the artifacts that are not `kept`, and then fetches and unpacks one.
     async fn extract(
         &self,
         app: &Name,
         digest: &str,
         into: &Path,
-        extracted: &mut Extracted,
-    ) -> Result<(), ProvisionError> {
+        kept: Vec<String>,
+    ) -> Result<Contents, ProvisionError> {
         let own = self.folder.join(app.as_str());
         let all = own.join(ARTIFACTS);
-        let surplus = extracted.digests.len().saturating_sub(KEPT_ARTIFACTS - 1);
-        let mut kept = extracted.digests.split_off(surplus);
-        kept.extend(extracted.started.clone().filter(|it| !kept.contains(it)));
-        kept.retain(|it| it != digest);
-        extracted.digests.clone_from(&kept);
-        extracted.censuses.retain(|digest, _| kept.contains(digest));
         let archive = all.join("download");
         let path = archive.clone();
         let mut file = blocking(move || {
@@ -464,8 +422,7 @@ impl Provisions {
             writes::mark_extracted(&into)?;
             Ok((Census::of(&into)?, Arc::new(Checksums::of(&into)?)))
         };
-        extracted.censuses.insert(digest.to_owned(), blocking(unpack).await?);
-        Ok(())
+        Ok(blocking(unpack).await?)
     }
 }
 

@@ -26,7 +26,7 @@ impl ArtifactPart {
         let shared = lock(&provisions.artifacts).get(&definition.name).cloned();
         // Without checksums, the files are extracted again before they are used.
         let Some(shared) = shared else { return Ok((0, None)) };
-        let mut extracted = shared.lock().await;
+        let mut extracted = shared.extracted.lock().await;
         let known = definition.artifact_digest().and_then(|it| extracted.censuses.get(it));
         let Some((_, checksums)) = known else { return Ok((0, None)) };
         let checksums = Arc::clone(checksums);
