@@ -7,7 +7,7 @@ use std::process::Stdio;
 use serde_json::Value as Json;
 
 use crate::process::conditions::cluster_of;
-use crate::process::{TestNode, heeding, packages, quorate};
+use crate::process::{TestNode, asked, heeding, packages, quorate};
 
 /// C source of a preload library that advances the real-time clock by `AHEAD` seconds.
 #[cfg(target_os = "linux")]
@@ -54,7 +54,8 @@ fn one_write_under_a_wrong_date_is_explained() {
     if !made.is_ok_and(|status| status.success()) {
         return crate::not_run::needs("a C compiler");
     }
-    let mut early = quorate(&node.data, &["put", "k", "1"]);
+    // The binary in `QUORATE` may be static, and would then load no library.
+    let mut early = asked(heeding(env!("CARGO_BIN_EXE_quorate")), &node.data, &["put", "k", "1"]);
     early.env("LD_PRELOAD", &library).env("AHEAD", "31536000");
     Done::of(&early.output().unwrap()).ok();
     node.run(&["put", "k", "2"]).refused(4);

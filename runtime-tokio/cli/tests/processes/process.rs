@@ -56,7 +56,7 @@ pub(crate) fn quorate<S: AsRef<OsStr>>(data: &Path, args: &[S]) -> Command {
     asked(heeding(binary()), data, args)
 }
 
-fn asked<S: AsRef<OsStr>>(mut command: Command, data: &Path, args: &[S]) -> Command {
+pub(crate) fn asked<S: AsRef<OsStr>>(mut command: Command, data: &Path, args: &[S]) -> Command {
     command.env_remove("RUST_LOG").env_remove("QUORATE_DATA").env("NO_COLOR", "1");
     // HTTP is off by default; the tests that need it enable it on a free port.
     command.env("QUORATE_HTTP", "off").env("QUORATE_APPS", "true");
