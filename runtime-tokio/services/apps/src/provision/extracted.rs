@@ -39,7 +39,7 @@ pub(super) struct Artifacts {
 pub(super) struct Extracted {
     /// Their digests, in the order of their extraction.
     digests: Vec<String>,
-    /// The one that the node last started or stood by for.
+    /// The one that the node last needed as the primary or as a standby.
     current: Option<String>,
     /// The one that the program was last started from.
     started: Option<String>,
