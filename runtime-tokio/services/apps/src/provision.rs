@@ -4,11 +4,13 @@
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
 
 mod extracted;
+mod removal;
 pub(crate) mod scrub;
 mod stack;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -45,7 +47,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::RETRY;
 use crate::secrets::{SecretError, Secrets};
-use extracted::{Artifacts, Contents, Extracted};
+use extracted::{Artifacts, Contents};
+use removal::{discard_artifacts, empty_trash, remove};
 
 /// The directory of the extracted artifacts, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
@@ -63,6 +66,15 @@ pub(crate) enum Purpose {
     Standby,
     /// A definition is about to be applied, while the program may be running from the same files.
     Deploy,
+}
+
+/// When an extraction deletes the artifacts that it has discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deletion {
+    /// Afterwards, so that the program does not wait for it.
+    Later,
+    /// Before it writes anything, because the disk is full.
+    First,
 }
 
 /// Why a node cannot provide what a program needs.
@@ -320,6 +332,7 @@ impl Provisions {
         // The work continues if the caller is cancelled, so that no two extractions overlap.
         let extract = async move {
             let artifacts = Arc::clone(lock(&this.artifacts).entry(app.clone()).or_default());
+            let _version = artifacts.lock_version(&digest).await;
             let mut extracted = artifacts.extracted.lock().await;
             let keeps_failing = purpose == Purpose::Start && extracted.note_start();
             let damaged =
@@ -332,7 +345,8 @@ impl Provisions {
             if !is_usable {
                 extracted.forget(&digest);
                 drop(extracted);
-                extracted = this.extract_in_turn(&artifacts, &app, &digest, &into).await?;
+                this.extract_in_turn(&artifacts, &app, &digest, &into).await?;
+                extracted = artifacts.extracted.lock().await;
             }
             if let Some((_, damage)) = damaged {
                 // The damage may have been in an earlier version.
@@ -356,44 +370,55 @@ impl Provisions {
         Ok(())
     }
 
-    /// Extracts an artifact, unless an extraction that was ahead of this one has done so.
-    async fn extract_in_turn<'a>(
+    /// Extracts an artifact, and returns while those that have made room for it are being deleted.
+    async fn extract_in_turn(
         &self,
-        artifacts: &'a Artifacts,
+        artifacts: &Artifacts,
         app: &Name,
         digest: &str,
         into: &Path,
-    ) -> Result<tokio::sync::MutexGuard<'a, Extracted>, ProvisionError> {
-        let _turn = artifacts.extraction.lock().await;
-        let mut extracted = artifacts.extracted.lock().await;
-        if extracted.has(digest) {
-            return Ok(extracted);
+    ) -> Result<(), ProvisionError> {
+        let turn = Arc::clone(&artifacts.extraction).lock_owned().await;
+        let kept = artifacts.extracted.lock().await.make_room();
+        let own = self.folder.join(app.as_str());
+        let mut contents = self.extract(app, digest, into, &kept, Deletion::Later).await;
+        let is_full = |error: &io::Error| matches!(error.kind(), StorageFull | QuotaExceeded);
+        if matches!(&contents, Err(ProvisionError::Disk(error)) if is_full(error)) {
+            contents = self.extract(app, digest, into, &kept, Deletion::First).await;
         }
-        let kept = extracted.make_room();
-        drop(extracted);
-        let contents = self.extract(app, digest, into, kept).await?;
         let mut extracted = artifacts.extracted.lock().await;
+        task::spawn(async move {
+            if let Err(error) = blocking(move || empty_trash(&own)).await {
+                tracing::warn!(%error, "cannot delete an old artifact");
+            }
+            drop(turn);
+        });
+        extracted.censuses.insert(digest.to_owned(), contents?);
         extracted.add(digest);
-        extracted.censuses.insert(digest.to_owned(), contents);
-        Ok(extracted)
+        Ok(())
     }
 
-    /// Deletes the artifacts that are not `kept`, and then fetches and unpacks one.
+    /// Discards the artifacts that are not `kept`, and then fetches and unpacks one.
     async fn extract(
         &self,
         app: &Name,
         digest: &str,
         into: &Path,
-        kept: Vec<String>,
+        kept: &[String],
+        deletion: Deletion,
     ) -> Result<Contents, ProvisionError> {
         let own = self.folder.join(app.as_str());
         let all = own.join(ARTIFACTS);
         let archive = all.join("download");
         let path = archive.clone();
+        let kept = kept.to_vec();
         let mut file = blocking(move || {
             private::create(&own)?;
             create_open_directory(&all)?;
-            prune_artifacts(&own, &kept)?;
+            discard_artifacts(&own, &kept)?;
+            if deletion == Deletion::First {
+                empty_trash(&own)?;
+            }
             File::create_new(path)
         })
         .await?;
@@ -426,20 +451,6 @@ impl Provisions {
     }
 }
 
-/// Deletes the artifacts in an application's `directory`, except for those with a `kept` digest.
-fn prune_artifacts(directory: &Path, kept: &[String]) -> io::Result<()> {
-    let all = fs::read_dir(directory.join(ARTIFACTS))?.map(|entry| Ok(entry?.path()));
-    let mut all: Vec<PathBuf> = all.collect::<io::Result<_>>()?;
-    all.retain(|path| !kept.iter().any(|it| path.file_stem().is_some_and(|stem| stem == &**it)));
-    for artifact in all.iter().filter(|it| it.is_dir() && !it.is_symlink()) {
-        if !geteuid().is_root() {
-            make_writable(artifact)?;
-        }
-        writes::quarantine(artifact, directory)?;
-    }
-    all.iter().try_for_each(|path| remove(path))
-}
-
 fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -466,31 +477,4 @@ pub fn remove_leftover_secrets(data: &Path) {
             tracing::warn!(%error, "cannot delete the files of an application's secrets");
         }
     }
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        // Root needs no permission, and must not follow the program's links.
-        Ok(found) if found.is_dir() && geteuid().is_root() => fs::remove_dir_all(path),
-        Ok(found) if found.is_dir() => make_writable(path).and_then(|()| fs::remove_dir_all(path)),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    };
-    let failed = |error: io::Error| {
-        io::Error::new(error.kind(), format!("cannot delete {}: {error}", path.display()))
-    };
-    removed.map_err(failed)
-}
-
-/// A program may leave read-only directories, as Go's module cache is.
-fn make_writable(directory: &Path) -> io::Result<()> {
-    fs::set_permissions(directory, Permissions::from_mode(0o700))?;
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            make_writable(&entry.path())?;
-        }
-    }
-    Ok(())
 }
