@@ -1,9 +1,12 @@
 """Releases, rollbacks, artifacts, jobs, rings and zones."""
 
 import json
+import os
 import re
+import shutil
 import sys
 import time
+import unittest
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingUnixStreamServer
 from threading import Thread
@@ -187,6 +190,28 @@ class Applications(Case):
         self.await_event("start", 35)
         kept = node.data.glob("apps/shop/quarantine/artifacts/*/written")
         self.assertEqual(sorted(int(it.read_text()) for it in kept), list(range(2, 34)))
+
+    @unittest.skipUnless(os.geteuid() == 0, "mounting a tmpfs needs root")
+    def test_an_old_extraction_is_deleted_and_makes_room_on_a_full_disk(self) -> None:
+        disk = self.directory / "a"
+        disk.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "size=300m,mode=700", "none", disk)
+        self.addCleanup(run, "umount", "--lazy", disk)
+        (node,) = self.cluster("a", "--apps")
+        build = self.directory / "build"
+        build.mkdir()
+        (build / "large").write_bytes(os.urandom(30_000_000))
+        self.apply(node, 'artifact = "build"', self.program())
+        self.await_event("start")
+        # The archive fits, but its files fit only in place of those from before the restart.
+        (node.data / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - 50_000_000))
+        node.restart()
+        self.await_event("start", 2)
+        self.assertNotIn("cannot extract", node.log.read_text())
+        (node.data / "filler").unlink()
+        node.restart()
+        self.await_event("start", 3)
+        until("one copy is left", lambda: len(list(node.data.glob("apps/shop/artifacts/**/large"))) == 1)
 
     def test_the_background_processes_of_a_job_are_killed(self) -> None:
         (node,) = self.cluster("a", "--apps")
