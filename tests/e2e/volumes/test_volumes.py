@@ -126,7 +126,8 @@ class Space(Case):
         self.delete(primary, "large")
         self.delete(primary, "more")
         images = [self.site.replica(it) / "image" for it in self.lan.machines]
-        until("every image has shrunk", lambda: all(it.stat().st_blocks * 512 < 60 * MB for it in images))
+        # An idle volume may retain 64 MiB of deleted blocks, besides its journal of 16 MiB and its metadata.
+        until("every image has shrunk", lambda: all(it.stat().st_blocks * 512 < 100 * MB for it in images))
 
     def test_a_damaged_block_is_repaired_before_the_program_reads_it(self) -> None:
         primary = self.start()
