@@ -73,7 +73,8 @@ pub(crate) enum Purpose {
 enum Deletion {
     /// Afterwards, so that the program does not wait for it.
     Later,
-    /// Before it writes anything, because the disk is full.
+    /// Before it writes anything: on a full disk, and in a deploy, whose switchover and rollback would
+    /// otherwise wait for the disk.
     First,
 }
 
@@ -345,7 +346,7 @@ impl Provisions {
             if !is_usable {
                 extracted.forget(&digest);
                 drop(extracted);
-                this.extract_in_turn(&artifacts, &app, &digest, &into).await?;
+                this.extract_in_turn(&artifacts, &app, &digest, &into, purpose).await?;
                 extracted = artifacts.extracted.lock().await;
             }
             if let Some((_, damage)) = damaged {
@@ -370,20 +371,24 @@ impl Provisions {
         Ok(())
     }
 
-    /// Extracts an artifact, and returns while those that have made room for it are being deleted.
+    /// Extracts an artifact. It may return while those that have made room for it are being deleted.
     async fn extract_in_turn(
         &self,
         artifacts: &Artifacts,
         app: &Name,
         digest: &str,
         into: &Path,
+        purpose: Purpose,
     ) -> Result<(), ProvisionError> {
         let turn = Arc::clone(&artifacts.extraction).lock_owned().await;
         let kept = artifacts.extracted.lock().await.make_room();
         let own = self.folder.join(app.as_str());
-        let mut contents = self.extract(app, digest, into, &kept, Deletion::Later).await;
+        let deletion = if purpose == Purpose::Deploy { Deletion::First } else { Deletion::Later };
+        let mut contents = self.extract(app, digest, into, &kept, deletion).await;
         let is_full = |error: &io::Error| matches!(error.kind(), StorageFull | QuotaExceeded);
-        if matches!(&contents, Err(ProvisionError::Disk(error)) if is_full(error)) {
+        if deletion == Deletion::Later
+            && matches!(&contents, Err(ProvisionError::Disk(error)) if is_full(error))
+        {
             contents = self.extract(app, digest, into, &kept, Deletion::First).await;
         }
         let mut extracted = artifacts.extracted.lock().await;

@@ -1,8 +1,8 @@
 //! Deletes what a node has provided.
 //!
 //! Deleting thousands of files can take several times as long as extracting them, for example on a disk
-//! that is mounted with `discard`. So old artifacts are only moved to a trash before an extraction, and
-//! deleted after it.
+//! that is mounted with `discard`. So old artifacts are moved to a trash, whose deletion can wait until
+//! the program has what it needs.
 
 use std::fs::{self, Permissions};
 use std::io;
