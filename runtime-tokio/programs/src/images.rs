@@ -7,17 +7,16 @@ mod ledger;
 mod sweep;
 mod transfer;
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 
 use quorate_core::apps::image::{digest, pinned_id};
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::{Node, task};
-use tokio::sync::Mutex as AsyncMutex;
 use tracing::warn;
 
 use crate::backend::images::{self as engine, Image, ImageError};
+use crate::digest_locks::DigestLocks;
 use ledger::Ledger;
 
 /// Why an image is needed.
@@ -36,7 +35,7 @@ pub struct Images {
     streams: Streams,
     ledger: Ledger,
     /// A lock for each digest whose image is being fetched or deleted.
-    locks: Arc<Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>>,
+    locks: Arc<DigestLocks>,
 }
 
 impl Images {
@@ -61,7 +60,7 @@ impl Images {
     /// Fetches a pinned image unless this machine has it, and keeps it. Any other is left alone.
     pub async fn provide(&self, image: &str, need: Need) -> Result<(), ImageError> {
         let Some(digest) = digest(image).filter(|_| !cfg!(madsim)) else { return Ok(()) };
-        let lock = self.lock_of(digest).lock_owned().await;
+        let lock = self.locks.get(digest).lock_owned().await;
         let this = self.clone();
         let image = image.to_owned();
         // The work continues if the caller is cancelled, as a standby's is when it takes over.
@@ -121,13 +120,5 @@ impl Images {
 
     fn own_tag(&self, image: &str) -> String {
         quorate_core::apps::image::own_tag(image, &self.node.id().to_string())
-    }
-
-    fn lock_of(&self, digest: &str) -> Arc<AsyncMutex<()>> {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = locks.get(digest).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(digest.to_owned(), Arc::downgrade(&lock));
-        lock
     }
 }

@@ -19,6 +19,7 @@ pub mod artifact;
 pub mod backend;
 pub mod checks;
 pub mod command;
+pub mod digest_locks;
 pub mod environment;
 pub mod executable;
 pub mod guard;

@@ -40,7 +40,7 @@ impl Images {
         let Some(needed) = image_retention::needed(&heard) else { return Ok(true) };
         let mut is_complete = true;
         for digest in self.ledger.unneeded(&needed).await.into_keys() {
-            let Ok(_lock) = self.lock_of(&digest).try_lock_owned() else { continue };
+            let Ok(_lock) = self.locks.get(&digest).try_lock_owned() else { continue };
             // This node's replica may be behind.
             let view = registry.view().await?;
             let Some(needed) = image_retention::needed(&view) else { break };

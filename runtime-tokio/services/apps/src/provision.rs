@@ -333,7 +333,7 @@ impl Provisions {
         // The work continues if the caller is cancelled, so that no two extractions overlap.
         let extract = async move {
             let artifacts = Arc::clone(lock(&this.artifacts).entry(app.clone()).or_default());
-            let _version = artifacts.lock_version(&digest).await;
+            let _version = artifacts.versions.get(&digest).lock_owned().await;
             let mut extracted = artifacts.extracted.lock().await;
             let keeps_failing = purpose == Purpose::Start && extracted.note_start();
             let damaged =

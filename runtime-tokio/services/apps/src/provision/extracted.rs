@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_programs::artifact::Census;
 use quorate_programs::artifact::checksums::Checksums;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use quorate_programs::digest_locks::DigestLocks;
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -29,24 +30,12 @@ pub(super) type Contents = (Census, Arc<Checksums>);
 /// extracted does not wait for the extraction of another.
 #[derive(Debug, Default)]
 pub(super) struct Artifacts {
-    /// A lock for each digest that is being provided. Take it first.
-    versions: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
+    /// A lock for each digest that is being provided. Take it first: a standby that takes over during its
+    /// extraction then waits only for that, and not for a deploy's that is next in the queue.
+    pub(super) versions: DigestLocks,
     /// Held throughout an extraction, and the deletion after it. Take it before `extracted`.
     pub(super) extraction: Arc<Mutex<()>>,
     pub(super) extracted: Mutex<Extracted>,
-}
-
-impl Artifacts {
-    /// Waits for the other requests for `digest`. A standby that takes over during its extraction then
-    /// waits only for that, and not for a deploy's that is next in the queue.
-    pub(super) async fn lock_version(&self, digest: &str) -> OwnedMutexGuard<()> {
-        let mut versions = self.versions.lock().await;
-        versions.retain(|_, lock| lock.strong_count() > 0);
-        let lock = versions.get(digest).and_then(Weak::upgrade).unwrap_or_default();
-        versions.insert(digest.to_owned(), Arc::downgrade(&lock));
-        drop(versions);
-        lock.lock_owned().await
-    }
 }
 
 /// An application's extracted artifacts.

@@ -33,7 +33,10 @@ pub(super) fn discard_artifacts(directory: &Path, kept: &[String]) -> io::Result
         let trash = directory.join(ARTIFACTS).join(TRASH);
         let discarded = trash.join(artifact.file_name().unwrap_or_default());
         // Even these can fail on a full disk, where only a deletion helps.
-        if fs::create_dir_all(trash).and_then(|()| fs::rename(artifact, discarded)).is_err() {
+        if let Err(error) = fs::create_dir_all(trash).and_then(|()| fs::rename(artifact, discarded))
+        {
+            let path = artifact.display();
+            tracing::warn!(%path, %error, "cannot move an old artifact to the trash: deleting it now");
             remove(artifact)?;
         }
     }
