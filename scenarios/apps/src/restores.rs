@@ -284,7 +284,8 @@ impl System for Restores {
         self.checked_ms = cx.view().wall(node).0;
         if self.is_disturbed() {
             let (from_ms, to_ms) = self.disturbances.last_mut().expect("there is a disturbance");
-            if self.checked_ms >= self.stalled_until_ms {
+            // A check can be reported just after the replica fell out of sync, in the same instant.
+            if self.is_in_sync && self.checked_ms >= self.stalled_until_ms {
                 *to_ms = self.checked_ms;
             }
             let periods = self.periods.iter_mut().filter(|period| period.from_ms >= *from_ms);
