@@ -189,7 +189,7 @@ fn put_store(dir: &Path, n: usize, entries: usize) {
     let store = founding.store();
     let store_dir = dir.join(store.to_string());
     fs::create_dir_all(&store_dir).expect("a folder");
-    let bytes = postcard::to_allocvec(&founding).expect("serialization failed");
+    let bytes = postcard::to_vec(&founding).expect("serialization failed");
     fs::write(store_dir.join("founding"), bytes).expect("a file");
     let mut prev = Hash::ZERO;
     let bodies = (1..=entries as u64).map(|seq| {

@@ -35,15 +35,13 @@ struct Postcard;
 
 impl Codec<Log> for Postcard {
     fn encode_message(&self, message: &Message, out: &mut Vec<u8>) {
-        *out = postcard::to_extend(message, std::mem::take(out))
-            .expect("serializing into a Vec cannot fail");
+        postcard::to_extend(message, out).expect("serializing into a Vec cannot fail");
     }
     fn decode_message(&self, bytes: Bytes) -> Result<Message, WireError> {
         postcard::from_bytes(&bytes).map_err(|error| WireError(error.to_string()))
     }
     fn encode_record(&self, record: &Record, out: &mut Vec<u8>) {
-        *out = postcard::to_extend(record, std::mem::take(out))
-            .expect("serializing into a Vec cannot fail");
+        postcard::to_extend(record, out).expect("serializing into a Vec cannot fail");
     }
     fn decode_record(&self, _: Lane, bytes: Bytes) -> Result<Record, WireError> {
         postcard::from_bytes(&bytes).map_err(|error| WireError(error.to_string()))

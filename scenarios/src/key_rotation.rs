@@ -347,7 +347,7 @@ impl System for KeyRotation {
                 if let Some((node, image)) = &self.image {
                     self.check_restart(*node, image, view)?;
                 }
-                let marks = store(view, 0).map(Store::marks).unwrap_or_default();
+                let marks = store(view, 0).map_or_default(Store::marks);
                 Stage::Pruning { marks, is_proposed: false }
             }
             Stage::Pruning { .. } => Stage::Closing { has_written: BTreeSet::new() },

@@ -51,19 +51,19 @@ impl FaultGenerator<'_> {
                 }
             }
             Kind::OldCopy => {
-                let victims = atlas.map(Atlas::whole_victims).unwrap_or_default();
+                let victims = atlas.map_or_default(Atlas::whole_victims);
                 let Some(&node) = self.rng.pick(&victims) else { return };
                 add(at, Fault::KeepCopy { node });
                 let later = at + 1 + self.rng.below(self.gap);
                 add(later, Fault::RestoreOldCopy { node, down_us: self.lasts });
             }
             Kind::LyingSync => {
-                let victims = atlas.map(Atlas::whole_victims).unwrap_or_default();
+                let victims = atlas.map_or_default(Atlas::whole_victims);
                 let Some(&node) = self.rng.pick(&victims) else { return };
                 add(at, Fault::LyingSync { node, lasts_us: self.lasts });
             }
             Kind::BitRot | Kind::MisdirectedWrite => {
-                let victims = atlas.map(Atlas::any_victims).unwrap_or_default();
+                let victims = atlas.map_or_default(Atlas::any_victims);
                 let Some(&node) = self.rng.pick(&victims) else { return };
                 let pick = self.rng.next_u64();
                 let rots = kind == Kind::BitRot;

@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust and micromamba, and restores the compiled dependencies and the suites' tools
+description: Installs Rust, Node.js and micromamba, and restores the compiled dependencies and the suites' tools
 
 inputs:
   cache:
@@ -10,6 +10,9 @@ runs:
   using: composite
   steps:
     - uses: mamba-org/setup-micromamba@v2
+    - uses: actions/setup-node@v4
+      with:
+        node-version: 26
     - shell: bash
       run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
     - name: Allow the user namespaces that the tests create

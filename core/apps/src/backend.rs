@@ -67,7 +67,7 @@ impl Definition {
     }
 
     fn check_custom(&self, Commands { start, stop, status, kill }: &Commands) -> Result<(), Wrong> {
-        let kill = Some(("kill", kill)).filter(|_| !kill.is_empty());
+        let kill = (!kill.is_empty()).then_some(("kill", kill));
         for (key, command) in
             [("start", start), ("stop", stop), ("status", status)].into_iter().chain(kill)
         {

@@ -328,7 +328,7 @@ impl Ring {
             _ if self.in_flight.is_some() => first,
             Some(again) => earliest(first, Some(again)),
             None => {
-                let join_deadline = Some(self.join_deadline).filter(|_| self.waits);
+                let join_deadline = self.waits.then_some(self.join_deadline);
                 earliest(first, earliest(join_deadline, self.mismatch_deadline))
             }
         }

@@ -289,7 +289,7 @@ pub fn read_key(key: &[u8]) -> Option<(Name, &str)> {
     let rest = core::str::from_utf8(key).ok()?.strip_prefix(SERVICES)?;
     let (service, id) = rest.split_once('/')?;
     let fits = !id.is_empty() && !id.contains('/');
-    Some((service.parse().ok()?, id)).filter(|_| fits)
+    fits.then_some((service.parse().ok()?, id))
 }
 
 /// Returns the host part of an address with a port, such as `192.0.2.7:4470` or

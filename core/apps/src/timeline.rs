@@ -234,7 +234,7 @@ impl Timeline {
     /// Returns what this observer has counted for an application.
     #[must_use]
     pub fn totals(&self, name: &Name) -> Totals {
-        self.apps.get(name).map(|history| history.totals).unwrap_or_default()
+        self.apps.get(name).map_or_default(|history| history.totals)
     }
 }
 

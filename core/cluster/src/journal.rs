@@ -244,6 +244,6 @@ impl Salvage {
             }
         }
         let usable = runs.into_iter().rfind(|it| it.first == 0 || it.records.iter().any(&begins));
-        Salvage { records: usable.map(|it| it.records).unwrap_or_default(), is_beyond_seal }
+        Salvage { records: usable.map_or_default(|it| it.records), is_beyond_seal }
     }
 }

@@ -309,7 +309,7 @@ impl Fetch {
     pub(super) fn complete_part(&mut self, part: Part, now: Time) -> Vec<u64> {
         let number = self.wanted.iter().find(|(_, wanted)| wanted.part == part);
         let Some(number) = number.map(|(number, _)| *number) else { return Vec::new() };
-        let readers = self.wanted.remove(&number).map(|wanted| wanted.readers).unwrap_or_default();
+        let readers = self.wanted.remove(&number).map_or_default(|wanted| wanted.readers);
         self.search = self.search.map(|_| (now, false));
         self.linger(now);
         readers.into_iter().collect()

@@ -141,8 +141,7 @@ impl Shape {
 /// Splits an encoded hash list into hashes.
 #[must_use]
 pub fn hashes(list: &[u8]) -> Vec<Hash> {
-    let all = list.chunks_exact(HASH_BYTES);
-    all.map(|one| Hash(one.try_into().expect("each chunk has the length of a hash"))).collect()
+    list.as_chunks::<HASH_BYTES>().0.iter().copied().map(Hash).collect()
 }
 
 #[cfg(test)]

@@ -34,7 +34,9 @@ pub trait Record: Clone + Default + PartialEq + Serialize + DeserializeOwned {
     /// Returns the stored form.
     #[must_use]
     fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![FORMAT]).expect("a Vec can grow")
+        let mut bytes = vec![FORMAT];
+        postcard::to_extend(self, &mut bytes).expect("serializing to a Vec cannot fail");
+        bytes
     }
 
     /// Returns `None` if a later version has written `bytes`.

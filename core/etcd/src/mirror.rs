@@ -79,7 +79,7 @@ impl Mirror {
         self.call = Some(out.call(match &self.loading {
             Some((pages, _)) => {
                 let last = pages.items.last_key_value();
-                let start = last.map(|(key, _)| records::key(key, &[0])).unwrap_or_default();
+                let start = last.map_or_default(|(key, _)| records::key(key, &[0]));
                 let keys = Keys::Range { start, end: None };
                 Call::Txn(Txn::of(vec![Op::Get {
                     keys,

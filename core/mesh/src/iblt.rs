@@ -398,7 +398,7 @@ mod tests {
     #[test]
     fn a_cell_takes_thirteen_or_fourteen_bytes() {
         let cells = encode(1, ids(8, 10_000), 0..48);
-        let bytes = postcard::to_allocvec(&cells).unwrap();
+        let bytes = postcard::to_vec(&cells).unwrap();
         assert!(bytes.len() as u64 <= 48 * CELL_BYTES, "{} bytes", bytes.len());
         assert_eq!(postcard::from_bytes::<Vec<Cell>>(&bytes).unwrap(), cells);
     }

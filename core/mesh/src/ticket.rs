@@ -104,7 +104,7 @@ impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let contacts = self.contacts.iter().take(MAX_TICKET_CONTACTS).cloned().collect();
         let written = Ticket { contacts, ..self.clone() };
-        let bytes = postcard::to_allocvec(&written).map_err(|_| fmt::Error)?;
+        let bytes = postcard::to_vec(&written).map_err(|_| fmt::Error)?;
         write!(f, "{PREFIX}{VERSION}{}", to_text(bytes))
     }
 }

@@ -110,7 +110,7 @@ impl Inventory {
     }
 
     fn toggle(&mut self, item: &Item) {
-        let hash = Hash::of(&postcard::to_allocvec(item).unwrap_or_default());
+        let hash = Hash::of(&postcard::to_vec(item).unwrap_or_default());
         self.digest.0.iter_mut().zip(hash.0).for_each(|(sum, byte)| *sum ^= byte);
     }
 

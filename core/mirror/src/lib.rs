@@ -203,14 +203,14 @@ impl Mirror {
     #[doc(hidden)]
     #[must_use]
     pub fn admissions(&self) -> grants::Admissions {
-        self.server.as_ref().map(Server::admissions).unwrap_or_default()
+        self.server.as_ref().map_or_default(Server::admissions)
     }
 
     /// Returns this mirror's active leases.
     #[doc(hidden)]
     #[must_use]
     pub fn leases(&self) -> grants::Leases {
-        self.server.as_ref().map(|server| server.leases(self.ms())).unwrap_or_default()
+        self.server.as_ref().map_or_default(|server| server.leases(self.ms()))
     }
 
     /// Returns each owner that another mirror of the bucket admits, with that mirror.
@@ -233,7 +233,7 @@ impl Mirror {
     /// Returns the number and total bytes of the stores removed since startup, by reason.
     #[must_use]
     pub fn gone(&self) -> BTreeMap<Reason, (u64, u64)> {
-        self.server.as_ref().map(|server| server.gone().clone()).unwrap_or_default()
+        self.server.as_ref().map_or_default(|server| server.gone().clone())
     }
 
     /// Returns the number of garbage collections since startup that evicted something.

@@ -108,7 +108,9 @@ impl Statement {
     }
 
     fn signed_bytes(&self) -> Vec<u8> {
-        postcard::to_extend(self, FORMAT.to_vec()).unwrap_or_default()
+        let mut bytes = FORMAT.to_vec();
+        postcard::to_extend(self, &mut bytes).expect("serializing to a Vec cannot fail");
+        bytes
     }
 }
 
@@ -155,7 +157,7 @@ impl Signed {
 /// Formats a token as one line of text, encoded like a [ticket].
 impl fmt::Display for Signed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = postcard::to_allocvec(self).map_err(|_| fmt::Error)?;
+        let bytes = postcard::to_vec(self).map_err(|_| fmt::Error)?;
         write!(f, "{PREFIX}{}", ticket::to_text(bytes))
     }
 }

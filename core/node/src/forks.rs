@@ -23,7 +23,7 @@ impl Node {
     ) -> bool {
         let chain = self.store.as_ref().and_then(|store| store.chains().of(&author));
         let chain = chain.filter(|chain| self.peers.open.contains_key(&with) && chain.counts(seq));
-        let points = chain.map(|chain| hunt::begin(chain, seq)).unwrap_or_default();
+        let points = chain.map_or_default(|chain| hunt::begin(chain, seq));
         let asks = !points.is_empty();
         if asks {
             step.fx.send(with, Message::Hunt(hunt::Message::Points { author, points }));

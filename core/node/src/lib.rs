@@ -562,7 +562,7 @@ impl Node {
 
     /// Notifies the sync protocol of the chains whose tips have changed.
     fn advance_tips(&mut self, step: &mut Step<'_>) {
-        let tips = self.store.as_mut().map(Store::take_moved_tips).unwrap_or_default();
+        let tips = self.store.as_mut().map_or_default(Store::take_moved_tips);
         if !tips.is_empty() {
             self.schedule_proposal_evaluation();
         }

@@ -68,7 +68,9 @@ impl List {
     }
 
     fn encode(&self) -> Bytes {
-        postcard::to_extend(self, FORMAT.to_vec()).unwrap_or_default().into()
+        let mut bytes = FORMAT.to_vec();
+        postcard::to_extend(self, &mut bytes).expect("serializing to a Vec cannot fail");
+        bytes.into()
     }
 
     fn decode(bytes: &[u8]) -> Option<List> {

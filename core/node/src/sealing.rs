@@ -42,7 +42,7 @@ impl Node {
 
     /// Asks the host for the next page of entries to decrypt. Paging keeps each step short.
     fn decrypt_next_page(&mut self, step: &mut Step<'_>) {
-        let positions = self.store.as_mut().map(Store::next_to_open).unwrap_or_default();
+        let positions = self.store.as_mut().map_or_default(Store::next_to_open);
         self.late_keys.decrypting =
             !positions.is_empty() && self.read(step, positions, ReadPurpose::Sealed);
         if !self.late_keys.decrypting {

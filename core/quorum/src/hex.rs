@@ -13,7 +13,7 @@ pub(super) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
         _ => None,
     };
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = digit(pair[0])? << 4 | digit(pair[1])?;
     }
     Some(bytes)
@@ -22,7 +22,7 @@ pub(super) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
 /// Encodes `bytes` as hexadecimal into the buffer `digits`, which must be twice as long. Avoids
 /// per-byte formatting, because transports write thousands of events.
 pub(super) fn encode<'a>(bytes: &[u8], digits: &'a mut [u8]) -> &'a str {
-    for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
+    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
         pair[0] = DIGITS[usize::from(byte >> 4)];
         pair[1] = DIGITS[usize::from(byte & 15)];
     }

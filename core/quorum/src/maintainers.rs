@@ -118,7 +118,7 @@ impl Maintainers {
     /// Returns the hash that identifies this set and, through it, all its predecessors.
     #[must_use]
     pub fn hash(&self) -> Hash {
-        let bytes = postcard::to_allocvec(self).expect("serializing to a Vec cannot fail");
+        let bytes = postcard::to_vec(self).expect("serializing to a Vec cannot fail");
         Hash(blake3::derive_key("quorate 2026 rollout maintainers", &bytes))
     }
 

@@ -125,8 +125,9 @@ impl Report {
     }
 
     pub(super) fn signed_bytes(&self) -> Vec<u8> {
-        let bytes = b"quorate 2026 rollout report\0".to_vec();
-        postcard::to_extend(self, bytes).expect("serializing to a Vec cannot fail")
+        let mut bytes = b"quorate 2026 rollout report\0".to_vec();
+        postcard::to_extend(self, &mut bytes).expect("serializing to a Vec cannot fail");
+        bytes
     }
 }
 

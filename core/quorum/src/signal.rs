@@ -130,7 +130,7 @@ impl Proposal {
             let genesis = self.genesis.clone().map(|it| Genesis { required_by: 0, ..it });
             return Proposal { genesis, ..self.clone() }.id();
         });
-        let bytes = postcard::to_allocvec(self).expect("serializing to a Vec cannot fail");
+        let bytes = postcard::to_vec(self).expect("serializing to a Vec cannot fail");
         ProposalId(blake3::derive_key("quorate 2026 rollout proposal", &bytes))
     }
 }

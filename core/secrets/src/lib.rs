@@ -152,7 +152,7 @@ impl Sealed {
     /// Encodes the record for the registry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&(FORMAT, self)).expect("writing to a vector cannot fail")
+        postcard::to_vec(&(FORMAT, self)).expect("writing to a vector cannot fail")
     }
 
     /// Decodes a record. Returns `None` for the format of a later version.

@@ -274,7 +274,7 @@ impl Bookmark {
             let author = short(Hash(chain.author().0));
             let at = self.chains.binary_search_by_key(&author, |chapter| chapter.author);
             let ChainBookmark { hash, seq, op, ahead, .. } =
-                at.map(|at| self.chains[at]).unwrap_or_default();
+                at.map_or_default(|at| self.chains[at]);
             found += usize::from(at.is_ok());
             let needed = seq.saturating_add(ahead);
             if seq < chain.mark() || chain.cut().is_some_and(|cut| needed > cut) {

@@ -100,7 +100,7 @@ impl Checkpoint {
     #[must_use]
     pub fn digest(&self) -> Hash {
         let mut hasher = blake3::Hasher::new_derive_key("quorate 2026 checkpoint");
-        hasher.update(&postcard::to_allocvec(self).unwrap_or_default());
+        hasher.update(&postcard::to_vec(self).unwrap_or_default());
         Hash(*hasher.finalize().as_bytes())
     }
 
@@ -131,7 +131,7 @@ pub fn covers(marks: &[Mark], others: &[Mark]) -> bool {
 /// Returns the hash that identifies a set of marks, or zero for an empty set.
 #[must_use]
 pub fn name(marks: &[Mark]) -> Hash {
-    let bytes = postcard::to_allocvec(marks).unwrap_or_default();
+    let bytes = postcard::to_vec(marks).unwrap_or_default();
     if marks.is_empty() { Hash::ZERO } else { Hash::of(&bytes) }
 }
 

@@ -245,7 +245,7 @@ impl Entry {
             body_bytes: body.len() as u32,
             body: Hash::of(&body),
         };
-        let mut bytes = postcard::to_allocvec(&header).map_err(|_| EntryError::Malformed)?;
+        let mut bytes = postcard::to_vec(&header).map_err(|_| EntryError::Malformed)?;
         let header_bytes = bytes.len() as u32;
         let signature = identity.sign(&bytes);
         bytes.extend_from_slice(&signature.to_bytes());

@@ -190,8 +190,8 @@ impl Sum {
 
     fn to_hash(self) -> Hash {
         let mut hash = Hash::ZERO;
-        for (bytes, word) in hash.0.chunks_exact_mut(8).zip(self.0) {
-            bytes.copy_from_slice(&word.to_le_bytes());
+        for (bytes, word) in hash.0.as_chunks_mut::<8>().0.iter_mut().zip(self.0) {
+            *bytes = word.to_le_bytes();
         }
         hash
     }

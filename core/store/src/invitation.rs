@@ -59,7 +59,7 @@ impl Invitation {
         if self.entries.is_empty() {
             return Vec::new();
         }
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Returns the encoded entries.

@@ -102,7 +102,7 @@ fn digits(text: &str) -> Option<[u8; 32]> {
     if text.len() != 64 {
         return None;
     }
-    for (byte, two) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+    for (byte, two) in bytes.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
         *byte = digit(&two[0])? << 4 | digit(&two[1])?;
     }
     Some(bytes)

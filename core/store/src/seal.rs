@@ -122,7 +122,7 @@ impl Key {
         ops: &[Op<'_>],
     ) -> Result<([u8; NONCE_BYTES], Vec<u8>), EntryError> {
         check_ops(ops)?;
-        let mut text = postcard::to_allocvec(ops).map_err(|_| EntryError::BodyTooLong)?;
+        let mut text = postcard::to_vec(ops).map_err(|_| EntryError::BodyTooLong)?;
         if text.len() + TAG_BYTES > MAX_TEXT_BYTES {
             return Err(EntryError::BodyTooLong);
         }

@@ -273,7 +273,7 @@ fn context(view: &View, app: &Name, replicas: &Replicas<'_>, me: NodeId) -> Repl
     let report = primary.and_then(|primary| replicas.report(primary));
     ReplicaContext {
         peers: peers.filter(|peer| *peer != me).collect(),
-        ownership: report.map(|report| report.ownership.clone()).unwrap_or_default(),
+        ownership: report.map_or_default(|report| report.ownership.clone()),
     }
 }
 

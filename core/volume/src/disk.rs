@@ -111,7 +111,7 @@ pub trait Disk {
 
 /// Prefixes a small record with its length and checksum.
 pub(crate) fn frame(record: &impl serde::Serialize) -> Vec<u8> {
-    let body = postcard::to_allocvec(record).expect("a record can be encoded");
+    let body = postcard::to_vec(record).expect("a record can be encoded");
     let length = (body.len() as u32).to_le_bytes();
     [&length[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
 }

@@ -85,8 +85,8 @@ impl Log {
 
     pub(crate) fn append(&mut self, disk: &mut dyn Disk, entry: &Entry) -> Result<(), Error> {
         let (generation, offset) = self.end;
-        let bytes = postcard::to_extend(entry, vec![0; HEADER_BYTES]);
-        let mut bytes = bytes.expect("an entry can be encoded");
+        let mut bytes = vec![0; HEADER_BYTES];
+        postcard::to_extend(entry, &mut bytes).expect("serializing to a Vec cannot fail");
         let (header, body) = bytes.split_at_mut(HEADER_BYTES);
         self.chain = link(self.chain, generation, body);
         header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());

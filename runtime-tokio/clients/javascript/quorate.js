@@ -1,5 +1,5 @@
 /**
- * A client for Quorate, for Node.js 20 and browsers: stores, the registry, locks and leader election, services and
+ * A client for Quorate, for Node.js 26 and browsers: stores, the registry, locks and leader election, services and
  * events.
  *
  *     const client = new Client(['http://10.0.0.1:4480', 'http://10.0.0.2:4480'], { token });

@@ -168,7 +168,7 @@ pub fn group_rights(path: &Path) -> Option<u32> {
     // A version, and then eight bytes for each entry.
     let mut list = [0; 4_096];
     let length = rustix::fs::lgetxattr(path, "system.posix_acl_access", &mut list).ok()?;
-    let mut entries = list.get(4..length)?.chunks_exact(8);
+    let mut entries = list.get(4..length)?.as_chunks::<8>().0.iter();
     entries.find(|entry| entry[0] == GROUP_TAG).map(|entry| u32::from(entry[2] & 0o7))
 }
 

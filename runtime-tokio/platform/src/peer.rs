@@ -187,8 +187,8 @@ fn parse_line(line: &str, ends: &[Vec<String>; 2]) -> Option<Socket> {
 fn spelled(end: SocketAddr) -> Vec<String> {
     let words = |bytes: &[u8]| {
         let mut text = String::new();
-        for word in bytes.chunks_exact(4) {
-            let word = u32::from_ne_bytes(word.try_into().expect("four bytes"));
+        for word in bytes.as_chunks::<4>().0 {
+            let word = u32::from_ne_bytes(*word);
             write!(text, "{word:08X}").expect("writing to a String cannot fail");
         }
         write!(text, ":{:04X}", end.port()).expect("writing to a String cannot fail");

@@ -187,7 +187,7 @@ mod tests {
         let verdict = |contents: &[u8]| {
             fs::write(&path, contents).unwrap();
             fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
-            check(&path).err().map(|it| it.to_string()).unwrap_or_default()
+            check(&path).err().map_or_default(|it| it.to_string())
         };
         let mut binary = fs::read("/bin/sh").unwrap();
         assert_eq!([verdict(&binary), verdict(b"#!/bin/sh -e\n")], ["", ""]);

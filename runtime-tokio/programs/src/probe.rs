@@ -645,7 +645,7 @@ mod tests {
             [(true, true, false), (true, false, true), (false, true, true)]
         {
             let mut probe = Probe { is_container_port, ..Probe::new(Ready::Tcp(port), Vec::new()) };
-            let serve = async { Some(listener.accept().await.unwrap()).filter(|_| !hangs_up) };
+            let serve = async { (!hangs_up).then_some(listener.accept().await.unwrap()) };
             let (result, _open) = tokio::join!(probe.check(LONG), serve);
             assert_eq!(result.is_ok(), passes, "{result:?}");
         }

@@ -104,8 +104,8 @@ pub(crate) fn evict(_: &File, _: Range<u64>) {}
 
 /// Encodes the contents of a small file: a format version, `value` in postcard, and a CRC-32.
 pub(crate) fn with_checksum(value: &impl Serialize) -> Vec<u8> {
-    let bytes = postcard::to_extend(value, vec![CHECKED_FORMAT]);
-    let mut bytes = bytes.expect("writing to a vector cannot fail");
+    let mut bytes = vec![CHECKED_FORMAT];
+    postcard::to_extend(value, &mut bytes).expect("serializing to a Vec cannot fail");
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     bytes
 }

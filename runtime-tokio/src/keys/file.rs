@@ -87,7 +87,7 @@ impl KeyFile {
 
     fn of(seeds: &Seeds, sealed: Sealed, key: Option<&FileKey>) -> KeyFile {
         let (node, mut nonce) = (Identity::from_seed(seeds[0].0).id(), [0; 24]);
-        let mut secret = postcard::to_allocvec(&**seeds).expect("numbers always serialize");
+        let mut secret = postcard::to_vec(&**seeds).expect("numbers always serialize");
         if let Some(key) = key {
             nonce.copy_from_slice(&random()[..24]);
             let plain = Zeroizing::new(secret);
@@ -144,7 +144,7 @@ impl KeyFile {
 
     /// Returns the contents in version 2, which has a checksum.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let body = postcard::to_allocvec(self).expect("writing to a vector cannot fail");
+        let body = postcard::to_vec(self).expect("writing to a vector cannot fail");
         [MAGIC, &body, &crc32fast::hash(&body).to_le_bytes()].concat()
     }
 

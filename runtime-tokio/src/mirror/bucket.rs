@@ -229,8 +229,8 @@ impl<T> Fetched<T> {
 
 /// Encodes a value with a format version and a checksum, for an object or a file.
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes =
-        postcard::to_extend(value, vec![FORMAT]).expect("writing to a vector cannot fail");
+    let mut bytes = vec![FORMAT];
+    postcard::to_extend(value, &mut bytes).expect("serializing to a Vec cannot fail");
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     bytes
 }

@@ -602,7 +602,7 @@ fn prepare(store_dir: &Path, retired_dir: &Path, founding: &Founding) -> io::Res
     if founding_at(store_dir).is_none() {
         damage::preserve(&file)?;
         // Write atomically and durably, so that the file is complete if it exists.
-        files::replace(&file, |_| postcard::to_allocvec(founding).map_err(io::Error::other))?;
+        files::replace(&file, |_| postcard::to_vec(founding).map_err(io::Error::other))?;
         files::sync_parent_dir(store_dir)?;
     }
     Ok(())

@@ -64,7 +64,7 @@ enum Response {
 }
 
 async fn send(stream: &mut Stream, value: &(impl Serialize + Sync)) -> io::Result<()> {
-    let bytes = postcard::to_allocvec(value).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     stream.write_all(&[&(bytes.len() as u32).to_le_bytes()[..], &bytes].concat()).await?;
     stream.flush().await
 }

@@ -139,7 +139,7 @@ impl Owner {
     }
 
     fn open_stores(&self) -> SortedMap<Hash, (Founding, Node)> {
-        let all = lock(&self.stores).as_ref().map(Stores::kept).unwrap_or_default();
+        let all = lock(&self.stores).as_ref().map_or_default(Stores::kept);
         let open =
             all.into_iter().filter_map(|it| Some((it.declared.founding, it.opened.ok()?.node)));
         open.map(|(founding, node)| (founding.store(), (founding, node))).collect()

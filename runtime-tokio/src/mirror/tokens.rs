@@ -71,7 +71,7 @@ impl TokenList {
         if !change(&mut changed) {
             return Err(TokenError::TooMany);
         }
-        let bytes = |_: &fs::File| postcard::to_allocvec(&changed).map_err(io::Error::other);
+        let bytes = |_: &fs::File| postcard::to_vec(&changed).map_err(io::Error::other);
         files::replace(&self.path, bytes)
             .map_err(|error| TokenError::Io { path: self.path.clone(), error })?;
         tokens.clone_from(&changed);

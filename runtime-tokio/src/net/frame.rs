@@ -127,8 +127,7 @@ pub trait Codec<M: Machine>: Clone + Send + Sync + 'static {
 ///
 /// Panics if serialization fails, which does not happen with a derived `Serialize`.
 pub fn encode(value: &impl Serialize, out: &mut Vec<u8>) {
-    let written = postcard::to_extend(value, mem::take(out));
-    *out = written.expect("serializing to a Vec cannot fail");
+    postcard::to_extend(value, out).expect("serializing to a Vec cannot fail");
 }
 
 /// Decodes a postcard value that occupies all of `bytes`.

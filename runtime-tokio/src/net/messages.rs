@@ -2,6 +2,7 @@
 
 use std::io;
 
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -33,7 +34,7 @@ pub async fn write_messages(
 ) -> io::Result<()> {
     let mut bytes = Vec::new();
     for payload in words {
-        let payload = postcard::to_allocvec(payload).map_err(io::Error::other)?;
+        let payload = postcard::to_vec(payload).map_err(io::Error::other)?;
         bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&payload);
     }
@@ -67,7 +68,7 @@ pub async fn read_with_trailer<T: DeserializeOwned, U: DeserializeOwned>(
 
 pub fn decode<T: DeserializeOwned, U: DeserializeOwned>(
     frame: &[u8],
-) -> postcard::Result<(T, Option<U>)> {
+) -> Result<(T, Option<U>), DeserializerError<UnexpectedEnd, !>> {
     let (message, rest) = postcard::take_from_bytes(frame)?;
     Ok((message, (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?))
 }
@@ -78,10 +79,10 @@ mod tests {
 
     #[test]
     fn a_trailing_field_is_compatible_in_both_directions() {
-        let without = postcard::to_allocvec(&(1u8, 2u8)).unwrap();
-        assert_eq!(postcard::to_allocvec(&(1u8, 2u8, Trailing::<u64>(None))).unwrap(), without);
+        let without = postcard::to_vec(&(1u8, 2u8)).unwrap();
+        assert_eq!(postcard::to_vec(&(1u8, 2u8, Trailing::<u64>(None))).unwrap(), without);
         assert_eq!(decode(&without), Ok((1u8, Some((2u8, Trailing::<u64>(None))))));
-        let with = postcard::to_allocvec(&(1u8, 2u8, Trailing(Some(300u64)))).unwrap();
+        let with = postcard::to_vec(&(1u8, 2u8, Trailing(Some(300u64)))).unwrap();
         assert_eq!(decode(&with), Ok((1u8, Some((2u8, Trailing(Some(300u64)))))));
         assert_eq!(decode(&with), Ok((1u8, Some(2u8))));
     }

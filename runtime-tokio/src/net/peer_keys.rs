@@ -39,7 +39,7 @@ impl State {
     fn save(&self) {
         let Some(file) = &self.file else { return };
         let saved = files::replace(file, |_| {
-            postcard::to_allocvec(&self.table.pinned).map_err(io::Error::other)
+            postcard::to_vec(&self.table.pinned).map_err(io::Error::other)
         });
         if let Err(error) = saved {
             warn!(%error, "cannot save the peers' keys: replaced ones are accepted after a restart");

@@ -35,6 +35,17 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::net::peer_keys::PeerKeys;
 
+/// Returns the cryptography for all TLS connections.
+#[doc(hidden)]
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "`aws-lc`, which has post-quantum algorithms, is a much larger C build"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// The ALPN protocol name that both ends must negotiate.
 pub const ALPN: &[u8] = b"quorate/1";
 /// The ALPN protocol name for a [multiplexed](quorate_mesh::mux) connection.
@@ -90,7 +101,7 @@ pub enum TlsError {
 impl Identity {
     /// Creates an identity from an Ed25519 seed, the 32 bytes of an RFC 8032 private key.
     pub fn from_seed(seed: &[u8; 32]) -> Result<Self, TlsError> {
-        Self::with_provider(seed, rustls::crypto::ring::default_provider())
+        Self::with_provider(seed, crypto_provider())
     }
 
     /// Like [`from_seed`](Self::from_seed), but with a custom crypto provider, such as a

@@ -44,10 +44,6 @@ impl Capacity {
     }
 
     /// Rejects changes that add to a store while the limit is exceeded.
-    #[allow(
-        clippy::result_large_err,
-        reason = "the error is rare and carries all available detail"
-    )]
     pub(super) fn check(&self, changes: &[Change]) -> Result<(), NodeError> {
         let adds = |change: &Change| {
             matches!(change, Change::Put { .. } | Change::Add { .. } | Change::SetAdd { .. })

@@ -139,7 +139,7 @@ mod tests {
             let mut out = Vec::new();
             NodeCodec.encode_record(&Record::Store(record.clone()), &mut out);
             let bytes = Bytes::from(out);
-            assert_eq!(recorded_entry(&bytes).as_ref(), Some(&record).filter(|_| is_entry));
+            assert_eq!(recorded_entry(&bytes).as_ref(), is_entry.then_some(&record));
             assert_eq!(NodeCodec.decode_record(Lane::Store, bytes), Ok(Record::Store(record)));
         }
     }

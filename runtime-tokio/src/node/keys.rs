@@ -51,7 +51,7 @@ impl SharedKeys {
     ) -> Result<Arc<SharedKeys>, TlsError> {
         let (identity, dir) = stored.unzip();
         let identity = identity.unwrap_or_else(|| Identity::from_seed(seed));
-        let tls = tls::Identity::of(&identity, rustls::crypto::ring::default_provider())?;
+        let tls = tls::Identity::of(&identity, tls::crypto_provider())?;
         dir.iter().for_each(|dir| tls.peer_keys().load(dir));
         let (identity, rotating) = (watch::Sender::new(identity), Mutex::default());
         Ok(Arc::new(SharedKeys { identity, tls, dir, rotating }))
@@ -373,7 +373,7 @@ impl Node {
                 .collect()
         };
         let members: BTreeMap<_, _> =
-            self.query(move |machine| machine.store().map(members).unwrap_or_default()).await?;
+            self.query(move |machine| machine.store().map_or_default(members)).await?;
         let keys = &self.about.keys;
         let file = keys.dir.as_ref().and_then(|dir| KeyFile::read(&dir.join(file::NAME)).ok());
         let (mut pinned, (refused, last_refused)) =

@@ -19,6 +19,6 @@ pub async fn open(node: &Node, streams: &Streams, peer: NodeId, room: &str) -> i
 /// Returns whether `peer` could define an application, and so run any command here anyway.
 pub async fn may_run_commands(node: &Node, peer: NodeId) -> bool {
     let status = node.cluster().status().await;
-    let members = status.map(|status| status.members).unwrap_or_default();
+    let members = status.map_or_default(|status| status.members);
     members.iter().any(|member| member.node == peer && member.seat != Seat::Witness)
 }

@@ -156,7 +156,7 @@ type Parts = (Dag, Chains, Arc<Keyring>);
 fn parts(machine: &Machine) -> Parts {
     let parts =
         |store: &Store| (store.dag().clone(), store.chains().clone(), Arc::clone(store.keyring()));
-    machine.store().map(parts).unwrap_or_default()
+    machine.store().map_or_default(parts)
 }
 
 impl Node {
@@ -220,7 +220,7 @@ impl Node {
         let key = key.to_vec();
         let read = move |machine: &Machine| {
             let key_state = |store: &Store| KeyState::at(store.dag(), store.chains(), &key);
-            machine.store().map(key_state).unwrap_or_default()
+            machine.store().map_or_default(key_state)
         };
         Ok(self.handle.peek(read).await?)
     }
@@ -240,10 +240,6 @@ impl Node {
     /// Reads the entries at `positions` of the record log.
     pub(super) async fn load(&self, positions: Vec<u64>) -> Result<Vec<Entry>, NodeError> {
         let found = self.bodies(positions).await?.into_iter();
-        #[allow(
-            clippy::result_large_err,
-            reason = "the error is rare and carries all available detail"
-        )]
         let read =
             |(position, bytes)| Entry::decode(bytes).map_err(|_| NodeError::Damaged { position });
         found.map(read).collect()
@@ -256,10 +252,6 @@ impl Node {
         locations: Vec<(u64, Hash)>,
     ) -> Result<Vec<Entry>, NodeError> {
         let found = self.bodies(locations.iter().map(|(position, _)| *position).collect()).await?;
-        #[allow(
-            clippy::result_large_err,
-            reason = "the error is rare and carries all available detail"
-        )]
         let read = |((position, bytes), (_, hash))| {
             Entry::recalled(bytes, hash).ok_or(NodeError::Damaged { position })
         };
@@ -273,10 +265,6 @@ impl Node {
             .with_edge(move |_, actions| actions.load(to_load, |found| drop(sender.send(found))))
             .await?;
         let found = receiver.await.map_err(|_| NodeError::Stopped)?;
-        #[allow(
-            clippy::result_large_err,
-            reason = "the error is rare and carries all available detail"
-        )]
         let read = |(position, found): (u64, Option<Bytes>)| {
             let entry = entry_of(found.ok_or(NodeError::Forgotten)?);
             Ok((position, entry.ok_or(NodeError::Damaged { position })?))
@@ -409,10 +397,6 @@ impl Snapshot {
         Ok(versions)
     }
 
-    #[allow(
-        clippy::result_large_err,
-        reason = "the error is rare and carries all available detail"
-    )]
     fn version(
         &self,
         write: &Write,
@@ -486,7 +470,7 @@ fn change_of(
     member: Option<&[u8]>,
 ) -> Option<VersionChange> {
     let plain = keyring.open(entry);
-    let hidden = plain.as_ref().map(Plain::ops).unwrap_or_default();
+    let hidden = plain.as_ref().map_or_default(Plain::ops);
     let bytes = |value: &[u8]| match plain {
         None => entry.bytes().slice_ref(value),
         Some(_) => Bytes::copy_from_slice(value),

@@ -436,7 +436,7 @@ impl Reader {
     }
 
     fn of(&self, store: Hash) -> [u8; 4] {
-        let of = postcard::to_allocvec(&(store, &self.pattern)).unwrap_or_default();
+        let of = postcard::to_vec(&(store, &self.pattern)).unwrap_or_default();
         let Hash([a, b, c, d, ..]) = Hash::of(&of);
         [a, b, c, d]
     }
@@ -444,7 +444,7 @@ impl Reader {
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = postcard::to_allocvec(self).map_err(|_| fmt::Error)?;
+        let bytes = postcard::to_vec(self).map_err(|_| fmt::Error)?;
         let digit = |bits: u32| char::from(DIGITS[bits as usize & 63]);
         for part in bytes.chunks(3) {
             let bits = part.iter().fold(0, |bits, byte| bits << 8 | u32::from(*byte));

@@ -188,8 +188,8 @@ impl Node {
         let damaged = node.damaged;
         let status = Status {
             founding: store.as_ref().map(|store| store.founding()),
-            members: store.as_ref().map(members).unwrap_or_default(),
-            forks: store.as_ref().map(forks).unwrap_or_default(),
+            members: store.as_ref().map_or_default(members),
+            forks: store.as_ref().map_or_default(forks),
             slots: store.as_ref().map_or(0, |store| store.dag().len()),
             conflicts: store
                 .as_ref()

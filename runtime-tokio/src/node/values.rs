@@ -402,7 +402,7 @@ impl Snapshot {
     /// Returns `None` if the entry does not contain an expected put.
     fn look_up(&self, entry: &Entry, wanted: &[RegisterRead], rows: &mut Rows) -> Option<()> {
         let (ops, plain) = (entry.ops(), self.keyring.open(entry));
-        let hidden = plain.as_ref().map(Plain::ops).unwrap_or_default();
+        let hidden = plain.as_ref().map_or_default(Plain::ops);
         let count = rows.reads.all.len();
         for RegisterRead { op, at, .. } in wanted.iter().filter(|one| one.at < count) {
             let op = usize::from(*op);

@@ -41,7 +41,7 @@ pub fn client_config() -> Result<Arc<ClientConfig>, RootsError> {
     if let Some(error) = found.errors.first() {
         tracing::warn!(%error, "cannot read some certificate authorities: check SSL_CERT_FILE and SSL_CERT_DIR");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::net::tls::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }

@@ -58,7 +58,7 @@ impl NodeFiles {
         let owned = |mirror: &Mirror| -> Vec<(Probe, Owner)> {
             mirror.probes.iter().map(|it| (it.clone(), Owner::Reception(mirror.clone()))).collect()
         };
-        let others = mirror.as_ref().map(owned).unwrap_or_default();
+        let others = mirror.as_ref().map_or_default(owned);
         NodeFiles {
             data: data.to_owned(),
             node,

@@ -25,7 +25,7 @@ impl Collector {
             let ancestors = std::iter::successors(Some(span), |it| find(it.parent));
             let mut names: Vec<&str> = ancestors.map(|it| &*it.name).collect();
             names.reverse();
-            names.join(" > ") + &span.error.map(|error| format!(": {error}")).unwrap_or_default()
+            names.join(" > ") + &span.error.map_or_default(|error| format!(": {error}"))
         };
         let mut paths: Vec<String> = spans.iter().map(path).collect();
         paths.sort();

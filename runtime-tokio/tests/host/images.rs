@@ -34,7 +34,7 @@ async fn read(dir: &Path) -> (Option<Hash>, String) {
     let counter = node.get(b"counter").await.unwrap();
     let digest = node.status().await.unwrap().digest;
     running.stop().await.unwrap();
-    (digest, counter.map(|item| item.value.to_string()).unwrap_or_default())
+    (digest, counter.map_or_default(|item| item.value.to_string()))
 }
 
 #[tokio::test]

@@ -364,8 +364,10 @@ fn encode(commits: &[u64]) -> Bytes {
 }
 
 fn decode(body: &[u8]) -> impl Iterator<Item = u64> {
-    body.chunks_exact(8)
-        .map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
+    body.as_chunks::<8>()
+        .0
+        .iter()
+        .map(|bytes| u64::from_le_bytes(*bytes))
         // The remaining bytes are padding.
         .take_while(|commit| *commit > 0)
 }

@@ -207,7 +207,7 @@ impl Job {
         let keep = self.order.map_or(1, |it| it.keep.into());
         let policy = |some: &[usize]| some[..some.len().saturating_sub(keep)].to_vec();
         let own = self.listed.iter().position(|(id, _)| *id == self.id);
-        let indexes = own.map(|own| expired(&all, own, policy)).unwrap_or_default();
+        let indexes = own.map_or_default(|own| expired(&all, own, policy));
         let ids: Vec<String> = indexes.into_iter().map(|at| self.listed[at].0.clone()).collect();
         reports.push(Report::Expired(ids.clone()));
         self.enter(Stage::Expiring, deletions(Directory::Backups, ids))

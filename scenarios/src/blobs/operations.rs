@@ -95,7 +95,7 @@ impl Contents {
             Act::Read { content, from, patience: give_up_at } => {
                 let bytes = material(content).shape.bytes();
                 let left = bytes * from / 100..bytes;
-                for give_up_at in [Some(left.start + give_up_at).filter(|_| give_up_at > 0), None] {
+                for give_up_at in [(give_up_at > 0).then_some(left.start + give_up_at), None] {
                     self.begin(content, left.clone(), 0, |it| it.patience = give_up_at, cx);
                 }
             }

@@ -1,6 +1,6 @@
 //! The messages, commands and events of a [lightweight node](super::Member).
 
-use postcard::experimental::serialized_size;
+use postcard::serialized_size;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_core::spread::{Word, tree};

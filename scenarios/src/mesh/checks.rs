@@ -377,7 +377,7 @@ fn check_part(node: usize, part: &Store, whole: &Store) -> Result<(), String> {
     };
     let other = slots.find(|(name, heads)| {
         let same = whole.dag().slots_from(name).next().filter(|(found, _)| found == name);
-        let expected = same.map(|(_, heads)| live(whole, &heads)).unwrap_or_default();
+        let expected = same.map_or_default(|(_, heads)| live(whole, &heads));
         !live(part, heads).is_subset(&expected)
     });
     match (opening, other) {

@@ -299,7 +299,7 @@ impl Mesh {
 /// Returns the value that `entry` writes to the register `key`, decoded as a host would.
 fn value_of(entry: &Entry, store: &Store, key: &[u8]) -> Option<Bytes> {
     let plain = store.keyring().open(entry);
-    let hidden = plain.as_ref().map(Plain::ops).unwrap_or_default();
+    let hidden = plain.as_ref().map_or_default(Plain::ops);
     entry.ops().iter().chain(&hidden).rev().find_map(|op| match op {
         Op::Put { key: of, value } if *of == key => Some(Bytes::copy_from_slice(value)),
         _ => None,

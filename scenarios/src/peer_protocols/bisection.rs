@@ -35,7 +35,7 @@ pub(super) fn act(env: &mut BenchEnv) {
     let beyond = if both == sides[0].held() { both + 9 } else { both };
     let anywhere = shared + 1 + env.below(both - shared);
     let mut points = begin(sides[0], env.of(&[shared + 1, both, beyond, anywhere]));
-    let twice = [points.clone(), points.split_last().map(|it| vec![*it.0]).unwrap_or_default()];
+    let twice = [points.clone(), points.split_last().map_or_default(|it| vec![*it.0])];
     let too_many: Vec<_> = (1..=MAX_POINTS::get() as u64 + 1).map(|seq| (seq, [0; 16])).collect();
     for wrong in [twice.concat(), too_many, vec![(sides[1].held() + 1, [0; 16])], Vec::new()] {
         assert_eq!(

@@ -137,3 +137,9 @@ pub(super) fn address(env: &mut BenchEnv) -> String {
         _ => env.of(&others).to_owned(),
     }
 }
+
+/// Returns an address, or `None` with a chance of one in `odds`.
+pub(super) fn optional_address(env: &mut BenchEnv, odds: u64) -> Option<String> {
+    let address = address(env);
+    (!env.one_in(odds)).then_some(address)
+}

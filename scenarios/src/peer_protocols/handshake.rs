@@ -17,7 +17,7 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_sim::{joined, marks};
 
-use super::environment::{BenchEnv, LOOPBACK, address, name};
+use super::environment::{BenchEnv, LOOPBACK, address, name, optional_address};
 
 const PEERS: u64 = 4;
 /// The refusal reasons in the order of their wire numbers, starting at 1.
@@ -160,7 +160,7 @@ impl HandshakeBench {
             features: env.below(512),
             network: self.own.network,
             session: env.below(3),
-            address: Some(address(env)).filter(|_| !env.one_in(4)),
+            address: optional_address(env, 4),
             extension: vec![7; env.of(&[0, 3, MAX_EXTENSION])],
         };
         for _ in 0..env.of(&[0, 0, 0, 0, 0, 1, 2]) {
@@ -252,7 +252,7 @@ impl HandshakeBench {
 fn command(env: &mut BenchEnv, peer: NodeId) -> Command {
     match env.below(7) {
         0 => Command::Network(Hash([env.below(2) as u8; 32])),
-        1 | 2 => Command::Address(Some(address(env)).filter(|_| !env.one_in(5))),
+        1 | 2 => Command::Address(optional_address(env, 5)),
         3 | 4 => Command::Near(peer),
         5 => Command::Extension(vec![8; env.of(&[0, 5, MAX_EXTENSION])]),
         _ => Command::Refuse { peer, reason: env.of(&REASONS[4..8]) },

@@ -217,7 +217,7 @@ impl SyncBench {
         for (to, message) in did.sent {
             env.mark(messages::said(&message.body));
             env.marks.extend(messages::paged(&message.body));
-            let bytes = postcard::to_allocvec(&message).expect("a test value must be serializable");
+            let bytes = postcard::to_vec(&message).expect("a test value must be serializable");
             assert!(
                 postcard::from_bytes(&bytes) == Ok(message.clone()),
                 "a sync message must survive a serialization round trip"

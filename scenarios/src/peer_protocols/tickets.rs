@@ -91,7 +91,7 @@ fn damaged(env: &mut BenchEnv, ticket: &Ticket, text: &str) -> [String; 8] {
 }
 
 fn encoded(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("a test value must be serializable")
+    postcard::to_vec(value).expect("a test value must be serializable")
 }
 
 /// Appends the checksum and encodes the bytes in base32.

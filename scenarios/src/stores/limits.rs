@@ -377,8 +377,7 @@ fn encodings(refused: Refused<'_>) {
         let mut header =
             Header { body_bytes: body.len() as u32, body: Hash::of(body), ..good.header().clone() };
         change(&mut header);
-        let bytes =
-            [&postcard::to_allocvec(&header).expect("a header")[..], &[1; 64], body].concat();
+        let bytes = [&postcard::to_vec(&header).expect("a header")[..], &[1; 64], body].concat();
         refused(Entry::decode(bytes.into()))
     };
     let link = |by: u8, seq| Link { author: NodeId([by; 32]), seq, hash: Hash::ZERO };
@@ -412,7 +411,7 @@ fn encodings(refused: Refused<'_>) {
         Some(EntryError::WrongBody),
         "an entry must be refused if its body has another length"
     );
-    let written = |ops: &[Op<'_>]| postcard::to_allocvec(ops).expect("operations");
+    let written = |ops: &[Op<'_>]| postcard::to_vec(ops).expect("operations");
     let sealed = Op::Sealed { epoch: Hash::ZERO, nonce: [0; 24], text: b"" };
     let keys = |members, earlier| Op::Keys { epoch: Hash::ZERO, begins: None, members, earlier };
     let bodies = [

@@ -82,7 +82,7 @@ impl StoreMachine {
             "a write's timestamp (left) must match the model (right)"
         );
         let plain = self.store.keyring().open(entry);
-        PlainEntry::new(entry.clone(), &plain.as_ref().map(Plain::ops).unwrap_or_default(), true)
+        PlainEntry::new(entry.clone(), &plain.as_ref().map_or_default(Plain::ops), true)
     }
 
     fn judge_deeds(&self, plain: &PlainEntry, draft: &EntryDraft<'_>) {

@@ -52,8 +52,8 @@ fn tokens_and_revocations_are_limited() {
     };
     // Decode the tokens as from the operator's file, because issuing them one by one is too slow.
     let given = BTreeMap::from([(node(0), vec![token(5); MANY - 1])]);
-    let file = postcard::to_allocvec(&(given, (1..MANY).map(node).collect::<BTreeSet<_>>()));
-    let tokens = file.and_then(|file| postcard::from_bytes::<Tokens>(&file));
+    let file = postcard::to_vec(&(given, (1..MANY).map(node).collect::<BTreeSet<_>>()));
+    let tokens = postcard::from_bytes::<Tokens>(&file.expect("the tokens can be encoded"));
     let mut tokens = tokens.expect("the token file must be readable");
     let given = [1, 1, 5]
         .map(|now| (tokens.give(token(9), WallTime(now)), tokens.iter(WallTime(0)).count()));

@@ -105,7 +105,7 @@ pub fn kind_of(text: &str) -> String {
         (text[..end].to_owned(), end)
     };
     let (first, end) = first_word(text);
-    let inner = text[end..].strip_prefix('(').map(|inner| first_word(inner).0).unwrap_or_default();
+    let inner = text[end..].strip_prefix('(').map_or_default(|inner| first_word(inner).0);
     if inner.starts_with(char::is_uppercase) && inner != first && inner != "None" {
         return format!("{first} {inner}");
     }
@@ -236,7 +236,7 @@ impl<'a> PageData<'a> {
             bands: bands(all, skipped),
             labels: states.map_or(&[], |states| &states.labels),
             values: states.map_or(&[], |states| &states.values),
-            states: states.map(|states| flat(states, first)).unwrap_or_default(),
+            states: states.map_or_default(|states| flat(states, first)),
         };
         if let Err(failure) = &outcome.result {
             run.failed_at = failing_event(events, failure).unwrap_or(events.len()) as i64;

@@ -172,7 +172,7 @@ impl Pair {
                 }
             }
             for (_, message) in out.sent {
-                let bytes: Bytes = postcard::to_stdvec(&message).expect("it encodes").into();
+                let bytes: Bytes = postcard::to_vec(&message).expect("it encodes").into();
                 self.traffic.count(&message, FRAME_HEADER_BYTES + bytes.len());
                 let due = self.now.after_ms(ONE_WAY_MS);
                 self.under_way.insert((due, self.sent), (1 - at, flight + 1, bytes));

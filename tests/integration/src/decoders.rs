@@ -134,7 +134,7 @@ pub fn cluster(bytes: &[u8]) -> bool {
     let Ok((message, [])) = postcard::take_from_bytes::<cluster::Message>(bytes) else {
         return false;
     };
-    let again = postcard::to_extend(&message, Vec::new()).expect("writing to a Vec cannot fail");
+    let again = postcard::to_vec(&message).expect("writing to a Vec cannot fail");
     assert_eq!(postcard::from_bytes(&again), Ok(message), "the message must round-trip");
     true
 }

@@ -170,7 +170,7 @@ fn kind_of(value: &impl std::fmt::Debug) -> String {
 }
 
 fn encoded(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::new()).expect("serializing to a Vec cannot fail")
+    postcard::to_vec(value).expect("serializing to a Vec cannot fail")
 }
 
 /// Returns rollout events: votes for an upgrade and a reboot, and reports of success and failure.

@@ -99,7 +99,7 @@ pub(crate) fn npm(cx: &Context, name: impl AsRef<Path>, packages: &str) -> Resul
 }
 
 pub(crate) fn typescript(cx: &Context) -> Result<PathBuf> {
-    npm(cx, "typescript", "typescript@5.9 @types/node@20")
+    npm(cx, "typescript", "typescript@7.1 @types/node@26")
 }
 
 /// Installs Debian packages system-wide if any is missing, which needs root.

@@ -85,11 +85,11 @@ fn fallback<'a>(view: &'a View, app: &'a App) -> Option<&'a Definition> {
     let name = &app.definition.name;
     bug!(rollback_returns_to_a_broken_version => return Some(&app.definition));
     let is_tried = view.update(name).is_none_or(|it| it.phase != Phase::Trial);
-    let current = Some(&app.definition).filter(|_| is_tried && is_working(view, name));
+    let current = (is_tried && is_working(view, name)).then_some(&app.definition);
     let last_ready = || Some(&ready_versions(view, name).first()?.definition);
     // A definition from before the first deploy may only be restarting, and is better than a stop.
     let is_deployed = |it: &Deploy| it.kind == Kind::Deploy && it.definition == app.definition;
-    let unproven = Some(&app.definition).filter(|_| !view.deploys(name).any(is_deployed));
+    let unproven = (!view.deploys(name).any(is_deployed)).then_some(&app.definition);
     current.or_else(last_ready).or(unproven)
 }
 

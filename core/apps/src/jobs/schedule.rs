@@ -129,10 +129,7 @@ impl FromStr for Schedule {
                 Some(word) => format!(
                     "`{}` is not supported for the {name}: use `*` or numbers{}",
                     word.escape_debug(),
-                    names
-                        .get(1)
-                        .map(|it| format!(", or three letters as in `{it}`"))
-                        .unwrap_or_default()
+                    names.get(1).map_or_default(|it| format!(", or three letters as in `{it}`"))
                 ),
                 None => format!(
                     "the {name} and its step must be in {} to {}, and a range must ascend",

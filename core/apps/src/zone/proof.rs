@@ -82,7 +82,7 @@ impl MajorityRead {
         let defers = given.is_some()
             && other.is_some_and(|it| sets().all(|set| set.primary == it && set.primary_is_open));
         let positions = local.filter(|local| local.keys().eq(self.databases.keys()));
-        let mut in_sync = sets().next().map(|set| set.members.clone()).unwrap_or_default();
+        let mut in_sync = sets().next().map_or_default(|set| set.members.clone());
         in_sync.retain(|node| sets().all(|set| set.members.contains(node)));
         match positions {
             Some(_) if self.zone.owns() && is_in_sync && !defers => Attestation {

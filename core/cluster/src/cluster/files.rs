@@ -95,7 +95,7 @@ impl Cluster {
     pub fn attach_snapshot_disk(&mut self, disk: &mut dyn SnapshotDisk, piece_bytes: u32) {
         assert!(!self.started, "the disk must be attached before the node starts");
         assert!((1..=PIECE_BYTES).contains(&piece_bytes), "peers refuse larger pieces");
-        let files = self.manifest().map(|manifest| manifest.files).unwrap_or_default();
+        let files = self.manifest().map_or_default(|manifest| manifest.files);
         let stored: SortedSet<FileName> = files.iter().map(|file| file.name).collect();
         // A snapshot of a later level may list files that this version does not see.
         if self.supports(self.level).is_some() {
@@ -121,7 +121,7 @@ impl Cluster {
     /// Returns the number and the total size in bytes of the latest snapshot's files.
     #[must_use]
     pub fn snapshot_files(&self) -> (usize, u64) {
-        let files = self.manifest().map(|manifest| manifest.files).unwrap_or_default();
+        let files = self.manifest().map_or_default(|manifest| manifest.files);
         (files.len(), files.iter().map(|file| file.bytes).sum())
     }
 

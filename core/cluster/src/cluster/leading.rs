@@ -571,5 +571,5 @@ impl Cluster {
 }
 
 fn encode(proposal: &Proposal) -> Bytes {
-    postcard::to_allocvec(proposal).expect("serializing to a Vec cannot fail").into()
+    postcard::to_vec(proposal).expect("serializing to a Vec cannot fail").into()
 }

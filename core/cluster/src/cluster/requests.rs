@@ -637,7 +637,7 @@ mod tests {
         for reply in [list, leases] {
             let answer = |serial| Answer { serial, result: Some(Ok(reply.clone())) };
             for batch in batches((0..200).map(answer).collect(), answer_bytes) {
-                let bytes = postcard::to_allocvec(&batch).unwrap().len();
+                let bytes = postcard::to_vec(&batch).unwrap().len();
                 assert!(bytes < FRAME, "a batch of {} answers takes {bytes} bytes", batch.len());
             }
         }

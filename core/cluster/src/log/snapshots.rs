@@ -12,7 +12,7 @@ use super::{Log, LogStep};
 impl Log {
     /// Returns the state machine's part of the latest snapshot.
     pub(crate) fn snapshot_data(&self) -> Bytes {
-        self.snapshot.as_ref().map(|snapshot| snapshot.data.clone()).unwrap_or_default()
+        self.snapshot.as_ref().map_or_default(|snapshot| snapshot.data.clone())
     }
 
     /// Replaces the state machine's part of the latest snapshot with another encoding of it.

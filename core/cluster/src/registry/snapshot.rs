@@ -251,8 +251,7 @@ struct Writer<'a>(&'a mut Vec<u8>);
 
 impl Writer<'_> {
     fn part(&mut self, part: &impl Serialize) {
-        let out = core::mem::take(self.0);
-        *self.0 = postcard::to_extend(part, out).expect("serializing to a Vec cannot fail");
+        postcard::to_extend(part, self.0).expect("serializing to a Vec cannot fail");
     }
 }
 

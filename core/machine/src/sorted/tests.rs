@@ -127,8 +127,8 @@ proptest! {
         assert_eq!(map, rebuilt);
         assert_eq!(format!("{map:#?}"), format!("{model:#?}"));
         assert_eq!(hashed_bytes(&map), hashed_bytes(&model));
-        let encoded = postcard::to_allocvec(&model).unwrap();
-        assert_eq!(postcard::to_allocvec(&map).unwrap(), encoded);
+        let encoded = postcard::to_vec(&model).unwrap();
+        assert_eq!(postcard::to_vec(&map).unwrap(), encoded);
         assert_eq!(postcard::from_bytes::<SortedMap<u8, u8>>(&encoded).unwrap(), map);
     }
 
@@ -147,8 +147,8 @@ proptest! {
         assert_eq!(set.cmp(&other), model.cmp(&other_model));
         assert_eq!(format!("{set:?}"), format!("{model:?}"));
         assert_eq!(hashed_bytes(&set), hashed_bytes(&model));
-        let encoded = postcard::to_allocvec(&model).unwrap();
-        assert_eq!(postcard::to_allocvec(&set).unwrap(), encoded);
+        let encoded = postcard::to_vec(&model).unwrap();
+        assert_eq!(postcard::to_vec(&set).unwrap(), encoded);
         assert_eq!(postcard::from_bytes::<SortedSet<u8>>(&encoded).unwrap(), set);
     }
 }

@@ -394,7 +394,7 @@ fn every_reason_survives_the_wire_and_so_does_one_of_the_future() {
     for code in 0..=u16::MAX {
         assert_eq!(u16::from(Reason::from(code)), code);
     }
-    let bytes = postcard::to_allocvec(&Reason::Unknown(900)).unwrap();
+    let bytes = postcard::to_vec(&Reason::Unknown(900)).unwrap();
     assert_eq!(postcard::from_bytes::<Reason>(&bytes), Ok(Reason::Unknown(900)));
 }
 

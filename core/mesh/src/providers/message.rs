@@ -96,7 +96,7 @@ impl Announcement {
     fn signed(&self, network: &Hash) -> Vec<u8> {
         let Announcement { node, serial, address, provides, seeks, .. } = self;
         let all = (FORMAT, network, node, serial, address, provides, seeks);
-        postcard::to_allocvec(&all).expect("numbers, strings and lists always serialize")
+        postcard::to_vec(&all).expect("numbers, strings and lists always serialize")
     }
 }
 

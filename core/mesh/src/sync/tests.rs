@@ -112,7 +112,7 @@ impl SyncPair {
     }
 
     fn bytes(&self) -> usize {
-        self.sent.iter().map(|(_, message)| postcard::to_allocvec(message).unwrap().len()).sum()
+        self.sent.iter().map(|(_, message)| postcard::to_vec(message).unwrap().len()).sum()
     }
 
     /// Returns the authors of the chains that were reported to a node as differing.
@@ -508,9 +508,9 @@ proptest! {
     ) {
         let _: Result<Message, _> = postcard::from_bytes(&bytes);
         let message = Message { session: Nonce([3; 8]), turn: 1, body };
-        let mut encoded = postcard::to_allocvec(&message).unwrap();
+        let mut encoded = postcard::to_vec(&message).unwrap();
         let decoded: Message = postcard::from_bytes(&encoded).unwrap();
-        prop_assert_eq!(postcard::to_allocvec(&decoded).unwrap(), encoded.clone());
+        prop_assert_eq!(postcard::to_vec(&decoded).unwrap(), encoded.clone());
         encoded.pop();
         prop_assert!(postcard::from_bytes::<Message>(&encoded).is_err());
     }

@@ -236,11 +236,8 @@ impl Side {
         if self.open.is_some() {
             return;
         }
-        let positions = self
-            .receipt
-            .as_ref()
-            .map(|receipt| sample_positions(step, receipt))
-            .unwrap_or_default();
+        let positions =
+            self.receipt.as_ref().map_or_default(|receipt| sample_positions(step, receipt));
         if positions.is_empty() {
             return self.record_verdict(step, Verdict::Unknown);
         }

@@ -51,7 +51,7 @@ impl Declared {
         let Declared { founding, name, by, made_ms, only_for, archived } = self.clone();
         let name = name.split('~').next().unwrap_or_default().to_string();
         let encoded: Encoded = (FORMAT_VERSION, founding, name, by, made_ms, only_for, archived);
-        postcard::to_allocvec(&encoded).expect("serializing to a Vec cannot fail")
+        postcard::to_vec(&encoded).expect("serializing to a Vec cannot fail")
     }
 
     /// Decodes a declaration. Returns `None` if it is malformed or from a later version.

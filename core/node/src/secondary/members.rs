@@ -69,7 +69,7 @@ impl Mesh {
             removed: in_state(State::Removed),
             mirrors: in_state(State::Mirror),
             contacts: main.contacts().filter(is_other).cloned().collect(),
-            rotated: main.store().map(mesh_keys).unwrap_or_default(),
+            rotated: main.store().map_or_default(mesh_keys),
         }
     }
 

@@ -192,7 +192,7 @@ pub async fn start_from_here<C: Connection, E>(
     let is_placed = registry.view().await?.table(name).contains(&me);
     let move_here = |existing: Option<App>, at| {
         let existing = existing.ok_or(Refusal::Missing)?;
-        let moved = Some(Moved { to: me, at }).filter(|_| !is_placed || existing.moved.is_some());
+        let moved = (!is_placed || existing.moved.is_some()).then_some(Moved { to: me, at });
         Ok(App { build: at, moved, ..existing })
     };
     registry.replace_app(name, move_here).await.map(drop)

@@ -122,7 +122,7 @@ impl Slots {
     /// Returns all writes to a slot, with the replaced ones before the heads.
     pub(super) fn history(&self, name: &[u8]) -> Vec<Write> {
         let Some((_, page)) = self.pages.floor(name) else { return Vec::new() };
-        let near = PagePosition::find(page, name).own().map(slot).unwrap_or_default();
+        let near = PagePosition::find(page, name).own().map_or_default(slot);
         self.with_far(name, near)
     }
 
@@ -137,7 +137,7 @@ impl Slots {
         let found = self.pages.floor(name.as_bytes());
         let page = found.map_or(&[][..], |(_, page)| page);
         let spot = PagePosition::find(page, name.as_bytes());
-        let mut slot = spot.own().map(slot).unwrap_or_default();
+        let mut slot = spot.own().map_or_default(slot);
         let done = change(&mut slot);
         let far = if slot.past.len() > MAX_INLINE_REPLACED::get() {
             core::mem::take(&mut slot.past)
@@ -253,7 +253,7 @@ impl Slots {
 
     /// Returns all writes to the slot at `cursor`.
     pub(super) fn history_at(&self, cursor: &Cursor<'_>) -> Vec<Write> {
-        let near = cursor.writes.map(slot).unwrap_or_default();
+        let near = cursor.writes.map_or_default(slot);
         if self.far.is_empty() {
             return near.past.into_iter().chain(near.heads.iter().copied()).collect();
         }

@@ -99,7 +99,7 @@ mod tests {
     /// Decodes a header with postcard, accepting only its canonical encoding.
     fn by_postcard(bytes: &[u8]) -> Option<(Header, &[u8])> {
         let (header, rest) = postcard::take_from_bytes::<Header>(bytes).ok()?;
-        let written = postcard::to_allocvec(&header).ok()?;
+        let written = postcard::to_vec(&header).ok()?;
         let fits = header.parents.len() <= MAX_PARENTS;
         (fits && bytes.strip_prefix(&written[..]) == Some(rest)).then_some((header, rest))
     }
@@ -127,7 +127,7 @@ mod tests {
                 body_bytes,
                 body: Hash([6; 32]),
             };
-            let mut bytes = postcard::to_allocvec(&header).unwrap();
+            let mut bytes = postcard::to_vec(&header).unwrap();
             bytes.extend_from_slice(b"rest");
             prop_assert_eq!(Header::read(&bytes), by_postcard(&bytes));
             // Corrupt one byte. A varint byte can change the lengths, while most other bytes belong
@@ -145,7 +145,7 @@ mod tests {
             0..12,
         )) {
             let canonical = postcard::take_from_bytes::<u64>(&bytes).ok().filter(|(value, rest)| {
-                let written = postcard::to_allocvec(value).unwrap();
+                let written = postcard::to_vec(value).unwrap();
                 bytes.strip_prefix(&written[..]) == Some(*rest)
             });
             let mut reader = Reader(&bytes);

@@ -88,7 +88,7 @@ pub(super) fn write(ops: &[Op<'_>]) -> Vec<u8> {
             Op::SetRemove { key, member } => add(&mut out, 4, &[key, member]),
             // The other operations are rare, so postcard is fast enough.
             rare => {
-                out = postcard::to_extend(rare, out).expect("writing to a vector cannot fail");
+                postcard::to_extend(rare, &mut out).expect("writing to a vector cannot fail");
             }
         }
     }
@@ -116,7 +116,7 @@ mod tests {
     /// Decodes operations with postcard, accepting only their canonical encoding.
     fn by_postcard(bytes: &[u8]) -> Option<Vec<Op<'_>>> {
         let ops: Vec<Op<'_>> = postcard::from_bytes(bytes).ok()?;
-        (postcard::to_allocvec(&ops).ok()? == bytes).then_some(ops)
+        (postcard::to_vec(&ops).ok()? == bytes).then_some(ops)
     }
 
     type Parts = (u8, Vec<u8>, Vec<u8>, i64, u32);
@@ -155,7 +155,7 @@ mod tests {
         ) {
             let ops: Vec<Op<'_>> = parts.iter().map(op_of).collect();
             let mut bytes = write(&ops);
-            prop_assert_eq!(&bytes, &postcard::to_allocvec(&ops).unwrap());
+            prop_assert_eq!(&bytes, &postcard::to_vec(&ops).unwrap());
             prop_assert_eq!(read(&bytes), Some(ops));
             let at = at.index(bytes.len());
             bytes[at] = byte;

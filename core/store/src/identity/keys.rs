@@ -90,7 +90,7 @@ impl KeyChain {
     /// Encodes the chain.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Decodes a chain with at least one rotation, and verifies its signatures.

@@ -349,7 +349,7 @@ impl Keyring {
     /// Returns all nodes that may have the key of the current epoch.
     #[must_use]
     pub fn newest_readers(&self, members: &Membership) -> BTreeSet<NodeId> {
-        self.standing(members).map(|current| self.may_have(current.epoch)).unwrap_or_default()
+        self.standing(members).map_or_default(|current| self.may_have(current.epoch))
     }
 
     /// Returns the timestamp, author and read policy of the first valid statement that starts an

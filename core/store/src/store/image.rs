@@ -45,7 +45,7 @@ impl Store {
         out.bytes(&self.founding.nonce);
         out.number(self.applied);
         out.number(self.clock.last().0);
-        let certificates = postcard::to_allocvec(&self.rest.certificates).unwrap_or_default();
+        let certificates = postcard::to_vec(&self.rest.certificates).unwrap_or_default();
         out.counted(&certificates);
         let epochs: Vec<_> = self.keyring.epochs().collect();
         out.number(epochs.len() as u64);

@@ -359,7 +359,7 @@ impl Store {
             let (nonce, text) = key.seal(&position, &hidden)?;
             Some((key.epoch(), nonce, text))
         };
-        let taken = postcard::to_allocvec(&public).map_or(MAX_BODY_BYTES, |public| public.len());
+        let taken = postcard::to_vec(&public).map_or(MAX_BODY_BYTES, |public| public.len());
         let taken = taken + text.as_ref().map_or(0, |(.., text)| text.len()) + FRAME_BYTES;
         let room = (MAX_BODY_BYTES.saturating_sub(taken) / WRAP_BYTES).min(MAX_WRAPS);
         let keys = if current_key.is_some() {

@@ -117,7 +117,7 @@ impl Site {
         };
         let entry = &self.log[&self.store.meta(&write).position];
         let plain = self.store.keyring().open(entry);
-        let hidden = plain.as_ref().map(crate::seal::Plain::ops).unwrap_or_default();
+        let hidden = plain.as_ref().map_or_default(crate::seal::Plain::ops);
         entry.ops().iter().chain(&hidden).find_map(|op| match op {
             Op::Put { key, value } if *key == name.as_bytes() => Some(value.to_vec()),
             _ => None,

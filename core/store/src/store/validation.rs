@@ -237,7 +237,7 @@ impl Store {
         }
         let mut members = Vec::new();
         let chain_pos = ChainPosition { author: number, seq };
-        let hidden = plain.as_ref().map(Plain::ops).unwrap_or_default();
+        let hidden = plain.as_ref().map_or_default(Plain::ops);
         let changed = self.dag.apply(chain_pos, &parents, ops.iter().chain(&hidden), &self.chains);
         out.extend((!changed.is_empty()).then_some(Outcome::Changed(changed)));
         for (at, op) in ops.iter().chain(&hidden).enumerate() {

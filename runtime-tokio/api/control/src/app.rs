@@ -325,7 +325,7 @@ impl Apps<'_> {
     /// Reports the status of this node's instances only. Used when the quorum is unreachable.
     async fn local_status(&self, name: Option<&Name>) -> Result<(), Failure> {
         let Ok(view) = self.registry.heard().await else { return Ok(()) };
-        let here = self.hosted.apps.as_ref().map(|apps| apps.here()).unwrap_or_default();
+        let here = self.hosted.apps.as_ref().map_or_default(|apps| apps.here());
         for (app_name, app) in
             view.apps().filter(|(app_name, _)| name.is_none_or(|name| name == *app_name))
         {

@@ -137,7 +137,7 @@ impl Sources<'_> {
             if is_me { &self.status.address } else { peer.map_or(&None, |it| &it.address) };
         let scheduled = self.overview.nodes.iter().find(|doc| doc.node == id);
         let current = scheduled.filter(|_| self.overview.is_current);
-        let mut remarks = peer.map(PeerDoc::remarks).unwrap_or_default();
+        let mut remarks = peer.map_or_default(PeerDoc::remarks);
         remarks.extend(self.resources.cannot_vote.get(id).map(|why| (*why).to_owned()));
         NodeHealthDoc {
             node: id.to_owned(),
@@ -150,7 +150,7 @@ impl Sources<'_> {
             clock_offset_ms: peer.and_then(|peer| peer.clock_offset_ms),
             restriction: scheduled.and_then(NodeDoc::restriction).map(String::from),
             labels: scheduled.iter().flat_map(|doc| &doc.labels).map(ToString::to_string).collect(),
-            apps: current.map(|doc| doc.apps.clone()).unwrap_or_default(),
+            apps: current.map_or_default(|doc| doc.apps.clone()),
             resources: self.resources.usage.get(id).copied(),
             remarks,
         }

@@ -195,8 +195,7 @@ async fn check_support(hosted: &Hosted, force: bool) -> Result<(), Failure> {
 
 async fn rotate(hosted: &Hosted, window: Duration, force: bool) -> Result<RotatedDoc, Failure> {
     check_support(hosted, force).await?;
-    let mut owners =
-        hosted.mirror.as_ref().map(|mirror| mirror.outdated_peers()).unwrap_or_default();
+    let mut owners = hosted.mirror.as_ref().map_or_default(|mirror| mirror.outdated_peers());
     owners.sort_unstable();
     owners.dedup();
     if !owners.is_empty() {

@@ -205,7 +205,7 @@ pub(super) fn peers(
 /// Describes a configured address at which no known node has responded.
 fn unreached(one: &Unreached) -> PeerDoc {
     PeerDoc {
-        node: one.node.map(|node| node.to_string()).unwrap_or_default(),
+        node: one.node.map_or_default(|node| node.to_string()),
         state: "away".into(),
         address: Some(one.addr.clone()),
         error: Some(one.error.clone()),
@@ -238,7 +238,7 @@ pub(crate) async fn cluster_members(
     hosted: &Hosted,
     mut cluster: quorate_core::cluster::Status,
 ) -> Vec<quorate_core::cluster::MemberStatus> {
-    let peers = hosted.node.peers().await.map(|(peers, _)| peers).unwrap_or_default();
+    let peers = hosted.node.peers().await.map_or_default(|(peers, _)| peers);
     for member in &mut cluster.members {
         let is_silent = |peer: &PeerStatus| {
             peer.node == member.node && peer.health == Some(detector::Status::Suspect)

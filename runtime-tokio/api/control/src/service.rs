@@ -111,7 +111,7 @@ impl ServiceHandler<'_> {
     async fn list(&self) -> Result<(), Failure> {
         let catalog = known(self.hosted).await?;
         let stale = self.is_stale().await;
-        let all = catalog.borrow().as_ref().map(|all| listed(all, stale)).unwrap_or_default();
+        let all = catalog.borrow().as_ref().map_or_default(|all| listed(all, stale));
         for service in all {
             self.send(service).await?;
         }

@@ -34,7 +34,7 @@ async fn save(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
     })?;
     let of = saving.certificate().checkpoint.entries;
     while let Some(part) = saving.next().await? {
-        let part = postcard::to_allocvec(&part);
+        let part = postcard::to_vec(&part);
         let part = part.map_err(|error| Failure::failed(error.to_string()))?;
         send(replies, Reply::Snapshot(SnapshotAnswer::Part { part: Blob(part), of })).await?;
     }

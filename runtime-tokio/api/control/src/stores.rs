@@ -87,7 +87,7 @@ where
     F: Future<Output = Result<T, Failure>>,
 {
     if hosted.running {
-        let status = hosted.stores.as_ref().map(|stores| stores.kept()).unwrap_or_default();
+        let status = hosted.stores.as_ref().map_or_default(|stores| stores.kept());
         let mut visits = Vec::new();
         for status in status {
             let (name, store) = (status.declared.name.clone(), running(hosted, status));

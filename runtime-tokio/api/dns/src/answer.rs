@@ -70,16 +70,15 @@ pub fn answer_with_nodes(
         return error_response(header, RCODE::NotImplemented);
     }
     let besides = [6, 8, 10].map(number).into_iter().fold(0, u16::saturating_add);
-    let (Some(kind), 1, ..=MAX_EXTRA_RECORDS) = (QueryType::find(query), questions, besides) else {
+    let (Some(end), 1, ..=MAX_EXTRA_RECORDS) = (question_end(query), questions, besides) else {
         return error_response(header, RCODE::FormatError);
     };
-    let Some((question, Ok(edns))) = query
-        .split_at_checked(kind.at + 4)
-        .map(|(question, rest)| (question, Edns::find(rest, besides)))
+    let Some((question, Ok(edns))) =
+        query.split_at_checked(end).map(|(question, rest)| (question, Edns::find(rest, besides)))
     else {
         return error_response(header, RCODE::FormatError);
     };
-    let mut patched = kind.with_known_type(question);
+    let mut patched = question.to_vec();
     // The library sees only the question.
     patched[6..HEADER_BYTES].fill(0);
     let Ok(question) = Packet::parse(&patched) else {
@@ -99,49 +98,21 @@ pub fn answer_with_nodes(
         edns.map_or(MIN_UDP_BYTES, |edns| edns.udp_bytes.clamp(MIN_UDP_BYTES, MAX_UDP_BYTES));
     let most = if over == Over::Tcp { MAX_TCP_BYTES } else { usize::from(udp_bytes) };
     let mut bytes = encode_within(response, most - edns.map_or(0, |_| edns::RECORD_BYTES))?;
-    kind.put_back(&mut bytes);
     if let Some(edns) = edns {
         edns.append_to(&mut bytes, MAX_UDP_BYTES);
     }
     Some(bytes)
 }
 
-/// The query's type and its offset in the packet. The library rejects a query for an unknown type,
-/// but the correct response is an empty answer.
-#[derive(Clone, Copy, Debug)]
-struct QueryType {
-    at: usize,
-    asked: [u8; 2],
-}
-
-impl QueryType {
-    fn find(query: &[u8]) -> Option<QueryType> {
-        let mut at = HEADER_BYTES;
-        loop {
-            match *query.get(at)? {
-                0 => break,
-                // A compression pointer is invalid here, because no name precedes the question.
-                length @ 1..=63 => at += 1 + usize::from(length),
-                _ => return None,
-            }
-        }
-        let kind = query.get(at + 1..at + 3)?;
-        Some(QueryType { at: at + 1, asked: [kind[0], kind[1]] })
-    }
-
-    fn with_known_type(self, query: &[u8]) -> Vec<u8> {
-        let mut patched = query.to_vec();
-        if QTYPE::try_from(u16::from_be_bytes(self.asked)).is_err() {
-            let other = u16::from(TYPE::TXT).to_be_bytes();
-            patched[self.at..self.at + 2].copy_from_slice(&other);
-        }
-        patched
-    }
-
-    /// Restores the original query type in the response, which has the question at the same offset.
-    fn put_back(self, response: &mut [u8]) {
-        if let Some(kind) = response.get_mut(self.at..self.at + 2) {
-            kind.copy_from_slice(&self.asked);
+/// Returns the offset after the question: its name, and two bytes each of type and class.
+fn question_end(query: &[u8]) -> Option<usize> {
+    let mut at = HEADER_BYTES;
+    loop {
+        match *query.get(at)? {
+            0 => return Some(at + 1 + 4),
+            // A compression pointer is invalid here, because no name precedes the question.
+            length @ 1..=63 => at += 1 + usize::from(length),
+            _ => return None,
         }
     }
 }

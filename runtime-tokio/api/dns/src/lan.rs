@@ -18,7 +18,9 @@ use quorate_core::machine::{Time, WallTime};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
 use simple_dns::rdata::{A, PTR, RData, SRV, TXT};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, Question, ResourceRecord, TYPE};
+use simple_dns::{
+    CLASS, Name, Packet, PacketFlag, ParsingOptions, QTYPE, Question, ResourceRecord, TYPE,
+};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, sleep_until};
@@ -209,7 +211,7 @@ impl LanDiscovery {
     ) -> Option<(LanPacket, Option<SocketAddr>)> {
         let SocketAddr::V4(from) = from else { return None };
         let is_own = networks.iter().any(|network| network.address == *from.ip());
-        let packet = Packet::parse(packet).ok()?;
+        let packet = Packet::parse_with(packet, ParsingOptions::new().mdns(true)).ok()?;
         if !networks.iter().any(|it| it.has(*from.ip())) {
             return None;
         }

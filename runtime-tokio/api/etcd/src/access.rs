@@ -61,8 +61,7 @@ impl Client {
     /// Identifies the client of a listener that needs no tokens. It may do everything, unless it is a
     /// confined program, or has come through a node to a listener that is meant for this machine.
     async fn identify(&self, backend: &Backend) -> Result<Caller, Status> {
-        let confined =
-            backend.hosted.apps.as_ref().map(|it| it.confined_users()).unwrap_or_default();
+        let confined = backend.hosted.apps.as_ref().map_or_default(|it| it.confined_users());
         let Client { peer, here, .. } = *self;
         let options = &backend.options;
         let is_for_anyone = options.needs_tokens.is_some() || options.tls.authorities.is_some();

@@ -127,7 +127,7 @@ pub(crate) async fn publish(backend: &Backend) -> Result<(), Status> {
             (None, _) => vec![nominal_peer_url(me)],
         };
         let mut own = Member::new(short_id(&me.0), peer_urls, Stage::Started);
-        own.name = peer.map(|peer| peer.name.clone()).unwrap_or_default();
+        own.name = peer.map_or_default(|peer| peer.name.clone());
         own.client_urls.clone_from(&backend.options.urls);
         let start = |table: &mut Members, seated: &[NodeId]| {
             table.start(me, &own, seated).map_err(members::refused)

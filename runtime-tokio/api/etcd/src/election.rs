@@ -117,7 +117,7 @@ pub(crate) async fn campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Status> {
     let mut waiting = enlist(backend, access, request).await?;
-    let leader = waiting.0.as_ref().map(|(_, leader)| leader.clone()).unwrap_or_default();
+    let leader = waiting.0.as_ref().map_or_default(|(_, leader)| leader.clone());
     let (created, mut read) = (leader.rev.cast_unsigned(), Read::Local);
     loop {
         let state = backend.read(read).await?;

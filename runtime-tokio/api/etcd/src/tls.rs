@@ -9,10 +9,10 @@ use der::asn1::AnyRef;
 use der::{Decode, SliceReader};
 use quorate_control::access::certificates::{FileVersion, note_reload};
 use quorate_control::failures::pem_key_error;
+use quorate_runtime_tokio::net::tls::crypto_provider;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
@@ -111,7 +111,7 @@ pub(crate) enum TlsError {
 
 impl TlsPolicy {
     fn provider(&self) -> Result<CryptoProvider, TlsError> {
-        let mut provider = default_provider();
+        let mut provider = crypto_provider();
         let is_listed = |suite: &SupportedCipherSuite| {
             let name = suite.suite().as_str().unwrap_or_default();
             // Go also has the names of ChaCha20's suites without their hash.
@@ -181,7 +181,7 @@ impl TlsFiles {
     /// Signs `message` with this end's key.
     pub(crate) fn sign(&self, message: &[u8]) -> Result<Signed, TlsError> {
         let (chain, key) = self.identity()?.ok_or(TlsError::NoCertificate("a signature"))?;
-        let provider = default_provider();
+        let provider = crypto_provider();
 
         let certified =
             CertifiedKey::from_der(chain, key, &provider).map_err(TlsError::Identity)?;
@@ -198,7 +198,7 @@ impl TlsFiles {
         message: &[u8],
         hosts: &[&str],
     ) -> Result<(), Box<dyn Error>> {
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(crypto_provider());
         let algorithms = provider.signature_verification_algorithms.mapping;
         let roots = self.roots_or_system()?.into();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
@@ -247,7 +247,7 @@ impl TlsFiles {
 
     pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
         let roots = self.roots_or_system()?;
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions();
         let builder = builder?.with_root_certificates(roots);
         let mut config = match self.identity()? {

@@ -58,7 +58,7 @@ pub(super) async fn run(
     let QueryParams(Consent { yes }) = QueryParams::from_request_parts(&mut parts, &()).await?;
     let path = RawPathParams::from_request_parts(&mut parts, &()).await;
     let path = path.map_err(|error| Problem::usage(error.body_text()))?;
-    let segment = path.iter().next().map(|(_, value)| value.to_owned()).unwrap_or_default();
+    let segment = path.iter().next().map_or_default(|(_, value)| value.to_owned());
     let body = read_body(body, MAX_DOCUMENT_BYTES).await?;
     let request = build(Input { segment, uri: parts.uri, body, yes })?;
     // These permissions cover only the resources that a request names.

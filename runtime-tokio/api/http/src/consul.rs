@@ -103,7 +103,7 @@ async fn agent(State(state): State<Front>) -> Result<Json<Document>, Problem> {
 async fn leader(State(state): State<Front>) -> Result<Json<String>, Problem> {
     let members = names::members(&state.hosted.node).await?;
     let leader = members.into_iter().find(|member| member.is_leader);
-    Ok(Json(leader.map(|leader| leader.address.unwrap_or(leader.id)).unwrap_or_default()))
+    Ok(Json(leader.map_or_default(|leader| leader.address.unwrap_or(leader.id))))
 }
 
 /// Returns the voters' addresses.

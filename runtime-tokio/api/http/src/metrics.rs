@@ -143,7 +143,7 @@ async fn checks(out: &mut Exposition, state: &Front) -> Result<(), Problem> {
 
 /// Exports the time and size of the latest backup, and the number of failed scheduled backups.
 fn backups(out: &mut Exposition, state: &Front) {
-    let status = state.hosted.backups.as_ref().map(Backups::status).unwrap_or_default();
+    let status = state.hosted.backups.as_ref().map_or_default(Backups::status);
     out.gauge(
         "quorate_backup_last_success_time_seconds",
         "Start time of the latest complete backup, as a Unix timestamp; 0 if there is none",

@@ -49,7 +49,7 @@ impl StoreRouters {
     /// it, or `None` if `uri` addresses no secondary store. Fails if the store is unknown, archived
     /// or not open yet.
     pub(super) async fn route(&self, uri: &Uri) -> Result<Option<(Router, Uri, Span)>, Problem> {
-        let path = uri.path_and_query().map(PathAndQuery::as_str).unwrap_or_default();
+        let path = uri.path_and_query().map_or_default(PathAndQuery::as_str);
         let (Some((name, inner_path)), Some(stores)) = (in_store(path), &self.stores) else {
             return Ok(None);
         };

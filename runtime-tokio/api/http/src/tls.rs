@@ -81,7 +81,7 @@ fn read(files: &Certificate) -> Result<TlsAcceptor, Failure> {
     if chain.is_empty() {
         return Err(wrong(&files.chain, &io::Error::other("the file contains no certificate")));
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quorate_runtime_tokio::net::tls::crypto_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))

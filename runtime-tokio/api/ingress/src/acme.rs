@@ -288,7 +288,7 @@ impl Client {
     /// Returns the cluster's account, which is a secret. Creates one if there is none, or if `is_stale`.
     async fn account(&self, is_stale: bool) -> Result<Account, OrderError> {
         // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = quorate_runtime_tokio::net::tls::crypto_provider().install_default();
         let mut http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).user_agent("quorate");
         if !self.authorities.is_empty() {
             http = http.tls_certs_only(self.authorities.clone());

@@ -28,7 +28,7 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 type Stream = Either<Box<TlsStream<Accepted>>, Accepted>;
 
 pub(crate) fn tls(shared: &Shared) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quorate_runtime_tokio::net::tls::crypto_provider());
     let builder =
         ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let resolver = Resolver { certificates: Arc::clone(&shared.certificates), address: None };

@@ -48,7 +48,7 @@ pub(crate) fn load(pem: &[u8], host: &HostName) -> Result<Loaded, PemError> {
         return Err(PemError::OtherName);
     }
     let validity = validity(&chain[0])?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = quorate_runtime_tokio::net::tls::crypto_provider();
     Ok((Arc::new(CertifiedKey::from_der(chain, key, &provider)?), validity))
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn issuer(pem: &[u8]) -> Option<String> {
 pub(crate) fn self_signed() -> Result<Arc<CertifiedKey>, PemError> {
     let created = rcgen::generate_simple_self_signed(["quorate.invalid".to_owned()])?;
     let key = PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = quorate_runtime_tokio::net::tls::crypto_provider();
     Ok(Arc::new(CertifiedKey::from_der(vec![created.cert.der().clone()], key, &provider)?))
 }
 

@@ -141,7 +141,7 @@ fn own_response(
     let location = match (secure_port, other_host) {
         (None, None) => return None,
         (None, Some(host)) => {
-            let port = authority.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+            let port = authority.port_u16().map_or_default(|port| format!(":{port}"));
             format!("{}://{host}{port}{path}", sender.scheme())
         }
         (Some(port), _) => {

@@ -78,6 +78,7 @@ pub(crate) enum Sender {
 }
 
 impl Sender {
+    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request, for a retry")]
     pub(crate) async fn send(
         &mut self,
         request: Request<Upload>,

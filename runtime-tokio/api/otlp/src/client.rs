@@ -90,7 +90,7 @@ impl Client {
         outcome: Arc<Mutex<Outcome>>,
     ) -> Result<Client, ClientError> {
         // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = quorate_runtime_tokio::net::tls::crypto_provider().install_default();
         // A redirect could take the headers, which hold credentials, to another host.
         let mut builder = reqwest::Client::builder()
             .timeout(config.timeout)

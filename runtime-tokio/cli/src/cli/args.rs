@@ -519,7 +519,7 @@ pub(super) async fn run(
         Command::Put { key, value } => Request::Put { key: blob(key), value: blob(value) },
         Command::Delete { key } => Request::Delete { key: blob(key) },
         Command::List { prefix, from, to, limit } => Request::List {
-            prefix: prefix.map(blob).unwrap_or_default(),
+            prefix: prefix.map_or_default(blob),
             from: from.map(blob),
             to: to.map(blob),
             limit,
@@ -532,7 +532,7 @@ pub(super) async fn run(
             pattern: match (key, glob) {
                 (Some(key), _) => Pattern::Key(blob(key)),
                 (None, Some(glob)) => Pattern::Glob(blob(glob)),
-                (None, None) => Pattern::Prefix(prefix.map(blob).unwrap_or_default()),
+                (None, None) => Pattern::Prefix(prefix.map_or_default(blob)),
             },
         },
         Command::Counter { command: CounterCommand::Add { key, delta } } => {

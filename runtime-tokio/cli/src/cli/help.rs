@@ -128,7 +128,7 @@ fn command_list(root: &Command) -> String {
             let Some(command) = visible(root).find(|command| command.get_name() == *name) else {
                 continue;
             };
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = command.get_about().map_or_default(ToString::to_string);
             let about = wrap(&about, width + 4);
             text.push_str(&format!("  {literal}{name:<width$}{literal:#}  {about}\n"));
         }
@@ -166,7 +166,7 @@ fn with_examples(command: Command, path: &str) -> Command {
         return command;
     };
     let header = *command.get_styles().get_header();
-    let notes = command.get_after_help().map(|notes| format!("{notes}\n\n")).unwrap_or_default();
+    let notes = command.get_after_help().map_or_default(|notes| format!("{notes}\n\n"));
     let examples = examples.trim_end().replace('\n', "\n  ");
     command.after_help(format!("{notes}{header}Examples:{header:#}\n  {examples}"))
 }
@@ -274,7 +274,7 @@ mod tests {
     fn tables_and_examples_are_narrow_enough_not_to_wrap() {
         let root = documented(Cli::command());
         for (path, command) in tree(&root, "") {
-            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let text = command.get_after_help().map_or_default(ToString::to_string);
             for line in text.lines().filter(|line| line.starts_with(' ')) {
                 assert!(line.chars().count() <= WIDTH, "`{path}`: {line}");
             }

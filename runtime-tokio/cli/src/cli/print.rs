@@ -107,7 +107,7 @@ impl Show for VersionDoc {
             (true, true) if output.shown() == 1 => "  (winner)",
             _ => "",
         };
-        let what = self.value.as_ref().map(value).unwrap_or_default();
+        let what = self.value.as_ref().map_or_default(value);
         let (author, change) = (short(&self.author), &self.change);
         writeln!(output, "{when}  {author}#{:<6} {change:<10} {what}{mark}", self.seq)
     }

@@ -108,7 +108,7 @@ impl Resolver {
         let target = fs::read_link(path_of(directory))?.join(readlinkat(link, "")?);
         let target = self.entry(&target, LastLink::Follow)?;
         let owners = [
-            Some(directory_of(&target).metadata()?.uid()).filter(|_| !is_parent(&target)),
+            (!is_parent(&target)).then_some(directory_of(&target).metadata()?.uid()),
             target.path.symlink_metadata().ok().map(|it| it.uid()),
         ];
         // The owner of a directory can replace any link in it.

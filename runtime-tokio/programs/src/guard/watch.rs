@@ -484,7 +484,7 @@ fn start_command(
     if !processes.is_running() {
         return Err(io::Error::other("the program is stopping"));
     }
-    let gate = syncs.map(Syncs::variables).unwrap_or_default();
+    let gate = syncs.map_or_default(Syncs::variables);
     let (id, ends) = command.start(spec, gate, program.has_begun, |mut command| {
         NOT_INHERITED.iter().for_each(|name| _ = command.env_remove(name));
         match syncs {

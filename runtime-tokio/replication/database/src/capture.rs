@@ -114,9 +114,7 @@ impl Capture {
             None => None,
             Some(newest) if newest.checksum == survey.sums.total() => Some(survey.sums.clone()),
             Some(_) => match folder.sums() {
-                Ok(image) => {
-                    Some(image.sums).filter(|_| image.page_size == capture.files.page_size)
-                }
+                Ok(image) => (image.page_size == capture.files.page_size).then_some(image.sums),
                 // A state that cannot be restored is unusable as a base, so save the whole
                 // database.
                 Err(Error::BadChange { .. } | Error::Differs { .. } | Error::NotKept { .. }) => {

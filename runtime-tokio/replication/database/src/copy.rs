@@ -137,7 +137,7 @@ impl Copy {
     fn add_difference(&self, newest: Option<u64>) -> Result<u64, Error> {
         let Image { sums, page_size, .. } = &self.image;
         let old = match self.folder.sums() {
-            Ok(image) => Some(image.sums).filter(|_| image.page_size == *page_size),
+            Ok(image) => (image.page_size == *page_size).then_some(image.sums),
             Err(Error::BadChange { .. } | Error::Differs { .. } | Error::NotKept { .. }) => None,
             Err(error) => return Err(error),
         };

@@ -140,8 +140,7 @@ impl Batch {
 /// Adds bytes to a WAL checksum, in pairs of 32-bit words.
 pub(crate) fn add(sums: &mut [u32; 2], big_endian: bool, bytes: &[u8]) {
     let [mut one, mut two] = *sums;
-    for pair in bytes.chunks_exact(8) {
-        let [a, b, c, d, e, f, g, h] = *pair else { unreachable!("eight bytes") };
+    for &[a, b, c, d, e, f, g, h] in bytes.as_chunks().0 {
         let (first, second) = ([a, b, c, d], [e, f, g, h]);
         let (first, second) = if big_endian {
             (u32::from_be_bytes(first), u32::from_be_bytes(second))

@@ -48,7 +48,7 @@ pub(crate) struct Archive {
 }
 
 fn encode(entry: &Entry) -> Vec<u8> {
-    postcard::to_allocvec(entry).expect("an entry can be encoded")
+    postcard::to_vec(entry).expect("an entry can be encoded")
 }
 
 /// Returns the URI with which SQLite reads a file without locks and without a WAL.

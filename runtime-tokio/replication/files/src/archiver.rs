@@ -113,7 +113,7 @@ impl Archiver {
         archive.set_importer(imports.then_some(&config.node))?;
         for (path, entry) in &mut tree {
             let same = memo.tree.get(path).filter(|it| it.contents == entry.contents);
-            entry.stamp = same.map(|it| it.stamp).unwrap_or_default();
+            entry.stamp = same.map_or_default(|it| it.stamp);
         }
         let keys: Vec<Path> = local.roots.iter().map(|root| root.key.clone()).collect();
         let actions = keys.iter().zip(actions).collect::<Vec<_>>();
@@ -419,7 +419,7 @@ impl Archiver {
             return error;
         }
         let Local { history, watcher, roots, damage, .. } = &self.local;
-        let followed = watcher.as_ref().map(Watcher::followed).unwrap_or_default();
+        let followed = watcher.as_ref().map_or_default(Watcher::followed);
         self.tree.retain(|path, entry| {
             // These can differ from the archive under the same modification time, which is no damage.
             let has_changed = history.has_changed(path) || followed.contains(&entry.stamp.file);

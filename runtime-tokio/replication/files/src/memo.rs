@@ -30,7 +30,7 @@ pub(crate) fn read(state: &Path) -> Option<Memo> {
 pub(crate) fn write(state: &Path, generation: Option<i64>, tree: &Tree) -> Result<(), Error> {
     let entries: Vec<_> = tree.iter().map(|(path, it)| (path, &it.contents, it.stamp)).collect();
     let mut bytes =
-        postcard::to_allocvec(&(boot(), generation, entries)).expect("entries can be encoded");
+        postcard::to_vec(&(boot(), generation, entries)).expect("entries can be encoded");
     bytes.extend(*blake3::hash(&bytes).as_bytes());
     let (path, draft) = (state.join(FILE), state.join(DRAFT));
     if path.is_dir() {

@@ -18,7 +18,7 @@ impl Owners {
     pub(crate) fn names(&mut self, [uid, gid]: [u32; 2], is_numeric: bool) -> Names {
         let name = |id: u32, own: u32, find: fn(&str) -> Option<String>| {
             let number = (id != own).then(|| id.to_string())?;
-            Some(Some(&number).filter(|_| !is_numeric).and_then(|it| find(it)).unwrap_or(number))
+            Some((!is_numeric).then_some(&number).and_then(|it| find(it)).unwrap_or(number))
         };
         let look_up = || {
             [

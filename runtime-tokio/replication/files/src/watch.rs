@@ -167,9 +167,7 @@ impl Watcher {
                 let paths = match (self.directories.get(&event.wd), event.name) {
                     (Some(directory), Some(name)) => vec![join(directory, name.as_bytes())],
                     (Some(directory), None) => vec![directory.clone()],
-                    (None, _) => {
-                        self.files.get(&event.wd).map(|it| it.paths.clone()).unwrap_or_default()
-                    }
+                    (None, _) => self.files.get(&event.wd).map_or_default(|it| it.paths.clone()),
                 };
                 for path in paths {
                     if event.mask.contains(Mask::IN_OPEN) {

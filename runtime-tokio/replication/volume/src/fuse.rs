@@ -11,9 +11,10 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs,
-    ReplyWrite, Request, Session, SessionACL, WriteFlags,
+    Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, Session, SessionACL,
+    WriteFlags,
 };
 use nix::mount::{MsFlags, mount};
 use quorate_volume::{BLOCK_BYTES, MAX_VOLUME_BYTES};
@@ -88,6 +89,12 @@ fn finish(reply: ReplyEmpty, result: &Result<(), Refusal>) {
 }
 
 impl Filesystem for Served {
+    /// Keeps the parts of one large write in order.
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        Ok(())
+    }
+
     fn lookup(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
         reply.entry(&TTL, &attributes(FILE), Generation(0));
     }
@@ -151,10 +158,11 @@ impl Filesystem for Served {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode & (nix::libc::FALLOC_FL_PUNCH_HOLE | nix::libc::FALLOC_FL_ZERO_RANGE) == 0 {
+        let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
+        if !mode.intersects(zeroing) {
             return reply.ok();
         }
         finish(reply, &self.device().discard(offset..offset + length));

@@ -167,6 +167,6 @@ async fn answer(folder: &Path, mut stream: Stream) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         output => Some(output?),
     };
-    stream.write_all(&postcard::to_allocvec(&output).map_err(io::Error::other)?).await?;
+    stream.write_all(&postcard::to_vec(&output).map_err(io::Error::other)?).await?;
     stream.shutdown().await
 }

@@ -110,7 +110,7 @@ impl Steps {
         command_tx: mpsc::Sender<Command>,
         offers: Offers,
     ) -> Steps {
-        let data = folder.parent().map(Path::to_path_buf).unwrap_or_default();
+        let data = folder.parent().map_or_default(Path::to_path_buf);
         let (programs, runs, waits) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
         let (lines, addresses) = (SortedMap::new(), SortedMap::new());
         Steps {
@@ -451,7 +451,7 @@ impl Steps {
         let details = [
             ("QUORATE_REASON", quoted::reveal(&invocation.reason)),
             ("QUORATE_FROM", invocation.from.to_string()),
-            ("QUORATE_TO", invocation.to.map(|it| it.to_string()).unwrap_or_default()),
+            ("QUORATE_TO", invocation.to.map_or_default(|it| it.to_string())),
         ];
         environment::pass(&mut command, details);
         let (app, agent) = (definition.name.clone(), self.tell.clone());

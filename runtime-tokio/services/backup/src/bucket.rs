@@ -86,6 +86,7 @@ impl Bucket {
             builder = builder.with_config(key, endpoint);
         }
         // This fails only if a provider is already installed.
+        #[expect(deprecated, reason = "the provider of all other connections")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let checksummed = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
         let checksummed = Arc::new(checksummed.map_err(|error| usage(&error))?);

@@ -145,7 +145,7 @@ impl Codec {
 
     pub(crate) fn encode(&self, name: &str, salt: Option<&Salt>, plain: &[u8]) -> Vec<u8> {
         assert!(plain.len() < MAX_OBJECT_BYTES, "the caller limits the size");
-        let packed = lz4_flex::compress_prepend_size(plain);
+        let packed = lz4_flex::block::compress_prepend_size(plain);
         let (mut flags, mut payload) =
             if packed.len() < plain.len() { (COMPRESSED, packed) } else { (0, plain.to_vec()) };
         flags |= if salt.is_some() { ENCRYPTED } else { 0 };
@@ -212,7 +212,7 @@ impl Codec {
         if length > MAX_OBJECT_BYTES {
             return Err(damaged());
         }
-        Ok((lz4_flex::decompress(block, length).map_err(|_| damaged())?, salt))
+        Ok((lz4_flex::block::decompress(block, length).map_err(|_| damaged())?, salt))
     }
 }
 

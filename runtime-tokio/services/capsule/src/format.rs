@@ -15,7 +15,6 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use postcard::ser_flavors::Flavor;
 use quorate_machine::{NodeId, Time, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -199,27 +198,5 @@ pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<(T, &'a [u
 }
 
 pub(crate) fn append(value: &impl Serialize, out: &mut Vec<u8>) {
-    postcard::serialize_with_flavor(value, Append(out)).expect("serializing to a Vec cannot fail");
-}
-
-struct Append<'a>(&'a mut Vec<u8>);
-
-impl Flavor for Append<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
+    postcard::to_extend(value, out).expect("serializing to a Vec cannot fail");
 }

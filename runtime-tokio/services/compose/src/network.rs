@@ -110,7 +110,7 @@ fn place_together(drafts: &mut [&mut Draft<'_>], notes: &mut Notes) {
     let leader = singletons()
         .find(|draft| draft.has("files"))
         .or(singletons().min_by_key(|draft| replication::rank(draft)));
-    let leader = leader.map(|draft| draft.name.clone()).unwrap_or_default();
+    let leader = leader.map_or_default(|draft| draft.name.clone());
     let has_company = drafts.len() > 1;
     for draft in drafts.iter_mut().filter(|draft| has_company && draft.name != leader) {
         if draft.has("count") {

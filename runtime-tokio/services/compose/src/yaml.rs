@@ -93,7 +93,7 @@ impl Node {
 
     /// Like [`Node::take`], for a list. Any other value counts as a list of one.
     pub(crate) fn take_list(&mut self, name: &str) -> Vec<Node> {
-        self.take(name).map(Node::into_items).unwrap_or_default()
+        self.take(name).map_or_default(Node::into_items)
     }
 
     pub(crate) fn into_items(self) -> Vec<Node> {

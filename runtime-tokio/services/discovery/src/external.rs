@@ -182,7 +182,7 @@ async fn check_periodically(
         }
         let answer = probe.check(within).await;
         instance.state = answers.heard(answer.is_ok());
-        instance.why = answer.err().map(|error| error.to_string()).unwrap_or_default();
+        instance.why = answer.err().map_or_default(|error| error.to_string());
         let wait = if instance.state == State::Passing { every } else { FAILING_CHECK_INTERVAL };
         notes.set(key.clone(), Some(encode(&instance)));
         sleep(wait).await;

@@ -102,7 +102,7 @@ impl Bridge {
 
     async fn import(self, zone: ZoneId, request: EventRequest) {
         let (mut cursor, mut current) = (None, None::<Gate>);
-        for attempt in 0.. {
+        for attempt in 0..=usize::MAX {
             let endpoints =
                 EventImport::all(&self.view.borrow()).remove(&zone).map(|it| it.endpoints);
             // Only the endpoint that issued the cursor can resume without a gap.

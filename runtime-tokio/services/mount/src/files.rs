@@ -160,7 +160,7 @@ impl Files {
             changes.insert(key.clone(), Some(bytes));
         } else {
             let reference = self.store.write_blob(key, contents::reader(draft)?)?;
-            metadata.digest = reference.map(|it| digest(&it)).unwrap_or_default();
+            metadata.digest = reference.map_or_default(|it| digest(&it));
         }
         metadata.put(key, &mut changes);
         self.store.write(changes)?;

@@ -6,13 +6,13 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, RenameFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, KernelConfig, LockOwner, Mode, OpenAccMode, OpenFlags, Owner, RenameFlags,
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use nix::fcntl::OFlag;
 use nix::sys::statvfs::statvfs;
@@ -50,10 +50,6 @@ pub(crate) struct Fuse {
 struct Listings {
     open: BTreeMap<u64, Vec<(Vec<u8>, FileType)>>,
     last_handle: u64,
-}
-
-fn permissions(mode: u32) -> u16 {
-    (mode & 0o7777) as u16
 }
 
 fn attributes(files: &mut Files, number: u64) -> Result<FileAttr> {
@@ -130,6 +126,8 @@ impl Fuse {
 
 impl Filesystem for Fuse {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // Keeps the parts of one large direct write in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // Otherwise other nodes would see an empty file before each new version.
         let added = config.add_capabilities(InitFlags::FUSE_ATOMIC_O_TRUNC);
         added.map_err(|_| io::Error::other("the kernel's FUSE lacks atomic truncation"))
@@ -151,18 +149,8 @@ impl Filesystem for Fuse {
         &self,
         _: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        SetAttr { mode, size, mtime, .. }: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
@@ -171,7 +159,7 @@ impl Filesystem for Fuse {
             TimeOrNow::Now => now_ns(),
         });
         let resized = size.map_or(Ok(()), |size| self.resize(inode.0, size, handle.is_some()));
-        let set = || self.files().set_metadata(inode.0, mode.map(permissions), modified_ns);
+        let set = || self.files().set_metadata(inode.0, mode.map(|it| it.bits()), modified_ns);
         self.attributes(inode, reply, resized.and_then(|()| set()));
     }
 
@@ -187,13 +175,14 @@ impl Filesystem for Fuse {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let name = (parent.0, name.as_bytes());
-        self.entry(reply, |files| files.make_directory(name, permissions(mode)));
+        self.entry(reply, |files| files.make_directory(name, mode.bits()));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -211,6 +200,7 @@ impl Filesystem for Fuse {
         name: &OsStr,
         target: &Path,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, target) = ((parent.0, name.as_bytes()), target.as_os_str().as_bytes());
@@ -240,15 +230,16 @@ impl Filesystem for Fuse {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        _flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let files = &mut self.files();
-        let created = files.create((parent.0, name.as_bytes()), permissions(mode));
+        let created = files.create((parent.0, name.as_bytes()), mode.bits());
         match created.and_then(|number| attributes(files, number)) {
             Ok(it) => reply.created(&FILE_TTL, &it, Generation(0), WRITER, FopenFlags::empty()),
             Err(errno) => reply.error(errno),
@@ -312,13 +303,13 @@ impl Filesystem for Fuse {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         // Without this call glibc emulates it by reading, which fails on a write-only descriptor.
         let result = match mode {
-            0 => self.files().extend(inode.0, offset.saturating_add(length)),
-            nix::libc::FALLOC_FL_KEEP_SIZE => Ok(()),
+            _ if mode.is_empty() => self.files().extend(inode.0, offset.saturating_add(length)),
+            FallocateFlags::FALLOC_FL_KEEP_SIZE => Ok(()),
             _ => Err(Errno::EOPNOTSUPP),
         };
         done(result, reply);

@@ -56,7 +56,7 @@ impl Draft {
         running: Option<&Stack>,
     ) -> Result<Draft, Error> {
         let mut model = reading.model.clone();
-        let earlier = running.map(|it| it.options.clone()).unwrap_or_default();
+        let earlier = running.map_or_default(|it| it.options.clone());
         let (settings, options) = Settings::read(model.get("x-quorate"), given, &earlier)?;
         let mut stack = Stack::new(secret_name(name, 0));
         stack.options = options;

@@ -147,7 +147,7 @@ impl Project {
     /// Fails if that has more than `max_bytes`.
     pub fn encode(&self, max_bytes: usize) -> Result<Vec<u8>, Error> {
         let plain = serde_json::to_vec(self).expect("a project has only JSON's types");
-        let encoded = [vec![FORMAT], lz4_flex::compress_prepend_size(&plain)].concat();
+        let encoded = [vec![FORMAT], lz4_flex::block::compress_prepend_size(&plain)].concat();
         let fits = encoded.len() <= max_bytes && plain.len() <= MAX_DECODED_BYTES;
         fits.then_some(encoded).ok_or(Error::TooLarge(max_bytes))
     }
@@ -161,7 +161,7 @@ impl Project {
         let decode = || {
             let (length, packed) =
                 lz4_flex::block::uncompressed_size(encoded.strip_prefix(&[FORMAT])?).ok()?;
-            let plain = lz4_flex::decompress(packed, length.min(MAX_DECODED_BYTES)).ok()?;
+            let plain = lz4_flex::block::decompress(packed, length.min(MAX_DECODED_BYTES)).ok()?;
             let project: Project = serde_json::from_slice(&plain).ok()?;
             let is_inside =
                 |place: &String| place.split('/').all(|it| !["", ".", ".."].contains(&it));

@@ -49,8 +49,8 @@ struct Contents {
 
 impl Contents {
     fn encode(&self) -> Vec<u8> {
-        let start = [&MAGIC[..], &[0; 4]].concat();
-        let mut bytes = postcard::to_extend(self, start).expect("a Vec can grow");
+        let mut bytes = [&MAGIC[..], &[0; 4]].concat();
+        postcard::to_extend(self, &mut bytes).expect("serializing to a Vec cannot fail");
         assert!(bytes.len() <= FILE_BYTES, "a seal must fit in one sector");
         bytes.resize(FILE_BYTES, 0);
         let sum = crc32fast::hash(&bytes[12..]);

@@ -35,13 +35,13 @@
 //! after a clean close, which removes the WAL.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{fmt, mem};
 
 use bytes::Bytes;
 use quorate_machine::sorted::SortedMap;
@@ -446,7 +446,7 @@ pub(super) fn read_pending(
     let lacking = found.range(mark.number..).zip(mark.number..);
     let lacking = lacking.map(|((number, (range, changes)), next)| {
         // A group is written only after its predecessor is durable, so a gap means corruption.
-        let changes = Some(changes).filter(|_| *number == next);
+        let changes = (*number == next).then_some(changes);
         let changes = changes.and_then(|changes| postcard::from_bytes(changes).ok());
         let changes = changes.ok_or_else(|| damaged("a group cannot be read"))?;
         Ok(Group { number: *number, range: range.clone(), changes })
@@ -516,8 +516,7 @@ fn encode_group(life: u64, number: u64, changes: &Changes, out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&life.to_le_bytes());
     out.extend_from_slice(&number.to_le_bytes());
-    let written = postcard::to_extend(changes, mem::take(out));
-    *out = written.expect("serializing to a Vec cannot fail");
+    postcard::to_extend(changes, out).expect("serializing to a Vec cannot fail");
     let length = (out.len() - HEADER_BYTES) as u32;
     out[4..8].copy_from_slice(&length.to_le_bytes());
     let sum = crc32fast::hash(&out[4..]);

@@ -24,7 +24,7 @@ impl WeakConnections {
         let mut metrics = FlowMetrics {
             stalls: table.tallies.stalls(),
             upload_limit: upload.map(UploadLimiter::bytes_per_s),
-            upload_throttled: upload.map(UploadLimiter::throttled).unwrap_or_default(),
+            upload_throttled: upload.map_or_default(UploadLimiter::throttled),
             ..FlowMetrics::default()
         };
         let connections: Vec<Connection> = lock(&table.lines).values().flatten().cloned().collect();

@@ -45,7 +45,7 @@ impl MuxStream {
     /// the peer.
     pub(super) fn tally(&self) -> Tally {
         let table = self.line.0.table.upgrade();
-        table.map(|table| table.tallies.of(self.line.0.ends.peer)).unwrap_or_default()
+        table.map_or_default(|table| table.tallies.of(self.line.0.ends.peer))
     }
 
     pub(super) fn is_paced(&self) -> bool {

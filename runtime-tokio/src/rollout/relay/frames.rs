@@ -54,7 +54,7 @@ pub(super) fn read(text: &str) -> Option<RelayMessage<'_>> {
     let parts: Vec<&RawValue> = serde_json::from_str(text).ok()?;
     let string_at =
         |at: usize| -> Option<String> { serde_json::from_str(parts.get(at)?.get()).ok() };
-    let why = |at: usize| string_at(at).as_deref().map(sanitize).unwrap_or_default();
+    let why = |at: usize| string_at(at).as_deref().map_or_default(sanitize);
     Some(match string_at(0)?.as_str() {
         "EVENT" => RelayMessage::Event { subscription: string_at(1)?, event: parts.get(2)?.get() },
         "EOSE" => RelayMessage::End { subscription: string_at(1)? },

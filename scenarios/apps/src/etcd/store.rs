@@ -88,7 +88,7 @@ impl Store {
     }
 
     pub(super) fn state(&self, revision: u64) -> State {
-        self.states.floor(&revision).map(|(_, state)| state.clone()).unwrap_or_default()
+        self.states.floor(&revision).map_or_default(|(_, state)| state.clone())
     }
 
     /// A new leader gives every lease its full TTL.

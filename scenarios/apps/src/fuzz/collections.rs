@@ -55,7 +55,7 @@ fn maps(rng: &mut Rng) -> Result<(), String> {
         check_equal("a map is split at its key", listed(&upper), listed(expected.range(first..)))?;
         sorted.append(&mut upper);
         if rng.one_in(4) {
-            let stored = postcard::to_allocvec(&sorted).map_err(|error| error.to_string())?;
+            let stored = postcard::to_vec(&sorted).map_err(|error| error.to_string())?;
             sorted = postcard::from_bytes(&stored).map_err(|error| error.to_string())?;
             cow = CowMap::from_ascending(listed(&cow));
             cow.retain(|key, _| key % 3 != round % 3);

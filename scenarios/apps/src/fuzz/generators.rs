@@ -57,7 +57,7 @@ pub(super) fn zone(rng: &mut Rng) -> Zone {
     let next = Claim { epoch: it.claim.epoch + 1, zone: ZoneId([2; 16]) };
     it.gives = (it.claim.zone == OWN && rng.one_in(3))
         .then_some(SwitchoverRequest { claim: next, turn: 1 });
-    let (zone, over) = (zone_id(rng), Some(it.claim).filter(|_| !rng.one_in(4)));
+    let (zone, over) = (zone_id(rng), (!rng.one_in(4)).then_some(it.claim));
     if zone != it.claim.zone {
         it.witness = Some(Witness { zone, terms: terms(rng), over });
     }

@@ -56,7 +56,7 @@ fn followed(rng: &mut Rng) -> Followed {
     let mut claim = claim(rng, 1);
     claim.zone = OWN;
     Followed {
-        claim: Some(claim).filter(|_| !rng.one_in(5)),
+        claim: (!rng.one_in(5)).then_some(claim),
         stands: positions,
         at_ms: rng.below(9),
         given: Some(SwitchoverRequest { claim, turn: 1 }),

@@ -152,7 +152,7 @@ impl SimulatedDatabase {
 
     /// Returns the rows in the live file.
     pub(crate) fn rows(&self) -> SortedSet<u32> {
-        self.contents().map(|pages| pages.rows()).unwrap_or_default()
+        self.contents().map_or_default(|pages| pages.rows())
     }
 
     /// Returns the rows of each file that was quarantined, even if it has been pruned since.

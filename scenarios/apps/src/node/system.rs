@@ -532,7 +532,7 @@ impl System for Deployment {
                 .offline_damage
                 .get(&node)
                 .filter(|_| self.has_lost_all || self.may_damage(node));
-            damage.map(|(database, damage)| self.faults(*database, *damage)).unwrap_or_default()
+            damage.map_or_default(|(database, damage)| self.faults(*database, *damage))
         };
         Node::new(Arc::clone(&self.sites), node, faults)
     }

@@ -31,9 +31,7 @@ struct Instance<'a> {
 impl Instance<'_> {
     fn history(&self) -> History {
         let record = self.world.get(self.key.to_owned());
-        record
-            .map(|it| serde_json::from_slice(&it).expect("the record is valid"))
-            .unwrap_or_default()
+        record.map_or_default(|it| serde_json::from_slice(&it).expect("the record is valid"))
     }
 }
 

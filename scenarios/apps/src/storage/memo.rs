@@ -74,7 +74,7 @@ impl Node {
         let key = b"root".to_vec();
         let generation = self.archive_generation;
         let stored = self.stored.clone();
-        let mut memo = stored.map(|it| Memo::from_stored(it, &self.boot)).unwrap_or_default();
+        let mut memo = stored.map_or_default(|it| Memo::from_stored(it, &self.boot));
         if self.stored.as_ref().is_some_and(|it| it.0 != self.boot) {
             let is_reread = memo.tree.values().all(|it| it.stamp == Stamp::default());
             ensure(is_reread, "every file is read after a reboot", "no stamps", "some")?;

@@ -88,5 +88,5 @@ pub(super) fn stranger(nth: u8) -> NodeId {
 
 /// Returns whether a message fits into a frame.
 pub(super) fn fits(message: &Message) -> bool {
-    postcard::to_allocvec(message).is_ok_and(|bytes| bytes.len() < FRAME_BYTES)
+    postcard::to_vec(message).is_ok_and(|bytes| bytes.len() < FRAME_BYTES)
 }

@@ -75,7 +75,7 @@ pub(super) fn halts_at_entries(
     let (index, later) = (before.log().last().index + 1, Level::LATEST.number() + 1);
     let act = Act::Beat { renewals: Vec::new() };
     let beat = Proposal { at_ms: 0, origin: Origin::default(), act };
-    let mut longer = postcard::to_allocvec(&beat).map_err(|error| error.to_string())?;
+    let mut longer = postcard::to_vec(&beat).map_err(|error| error.to_string())?;
     longer.push(0);
     let cases = [
         (Payload::Data(Bytes::from_static(&[0xff])), Halt::Entry(index)),

@@ -19,7 +19,7 @@ use quorate_sim::marks;
 use serde::{Deserialize, Serialize};
 
 use super::ConnectionBench;
-use crate::peer_protocols::environment::{BenchEnv, address, name};
+use crate::peer_protocols::environment::{BenchEnv, address, name, optional_address};
 use crate::peer_protocols::handshake::REASONS;
 
 /// The kind of the next action. Its peer and details are drawn at random.
@@ -168,7 +168,7 @@ impl ConnectionBench {
             }
             Turn::Write => self.write(env),
             Turn::Readdress => {
-                let address = Some(address(env)).filter(|_| !env.one_in(5));
+                let address = optional_address(env, 5);
                 self.command(env, Command::Address(address));
             }
             Turn::Operate => self.operate(env, anybody),
@@ -214,7 +214,7 @@ impl ConnectionBench {
     fn welcome(&mut self, env: &mut BenchEnv, peer: NodeId) {
         let other = self.cast.any_peer(env);
         let guest = env.of(&[Some(peer), Some(peer), Some(other), None]);
-        let invitation = guest.map(|guest| self.cast.invitation(guest)).unwrap_or_default();
+        let invitation = guest.map_or_default(|guest| self.cast.invitation(guest));
         self.observer.shows_own = guest == Some(peer) && !invitation.entries().is_empty();
         let introduction = Introduction {
             version: handshake::PROTOCOL_VERSION,
@@ -222,7 +222,7 @@ impl ConnectionBench {
             features: env.of(&[feature::ALL, feature::SYNC_SKETCH | feature::PUSH]),
             network: self.cast.founding.store(),
             session: env.rng.next_u64(),
-            address: Some(address(env)).filter(|_| !env.one_in(4)),
+            address: optional_address(env, 4),
             // Later versions may append to the extension.
             extension: [invitation.encode(), vec![0xff; env.of(&[0, 0, 9])]].concat(),
         };

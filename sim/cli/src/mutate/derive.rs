@@ -151,7 +151,7 @@ impl Instrumented {
 
     /// Returns all mutants of the function that contains the byte range `part`.
     pub(super) fn in_same_function(&self, part: &Range<usize>) -> Vec<u32> {
-        self.function(part).map(|function| self.inside(&function)).unwrap_or_default()
+        self.function(part).map_or_default(|function| self.inside(&function))
     }
 
     fn inside(&self, whole: &Range<usize>) -> Vec<u32> {

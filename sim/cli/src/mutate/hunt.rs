@@ -259,7 +259,7 @@ impl Shared<'_> {
     ) -> io::Result<Option<Verdict>> {
         let Harness { baseline: listened, tests, .. } = self.tries;
         let mut tested_at = Some(tests.duration(mutant));
-        let by = listened.by.get(&mutant).map(Vec::as_slice).unwrap_or_default();
+        let by = listened.by.get(&mutant).map_or_default(Vec::as_slice);
         let mut lanes = self.lanes(by, file);
         let (mut runs, mut other, mut spent) = (0, None, Duration::ZERO);
         while let Some(lane) = lanes.iter_mut().min_by_key(|lane| lane.virtual_time()) {

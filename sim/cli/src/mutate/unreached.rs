@@ -133,7 +133,7 @@ impl Survey {
             let missed: Vec<usize> = missed.map(|(line, _)| *line).collect();
             let names: Vec<&str> = probes.map(|it| it.function.as_str()).collect();
             let Difference { unexplained, stale } =
-                exempt.map(|it| it.compare(&source.path, &names)).unwrap_or_default();
+                exempt.map_or_default(|it| it.compare(&source.path, &names));
             all += source.mutants.len();
             unreached += names.len();
             functions += uncalled.len();

@@ -509,7 +509,7 @@ enum Compiled {
 
 /// Returns the mutants to blame for a compiler error.
 fn blamed_mutants(error: &Value, copy: &Path, sources: &[Source], is_impatient: bool) -> Vec<u32> {
-    let spans = error["spans"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let spans = error["spans"].as_array().map_or_default(Vec::as_slice);
     let mut primary_first: Vec<&Value> = spans.iter().collect();
     primary_first.sort_by_key(|span| span["is_primary"] != true);
     for span in primary_first {

@@ -177,7 +177,7 @@ impl<S: Small> State<S> {
 
     /// Takes the descriptions of the last transition's effects.
     pub(super) fn told(&mut self) -> Vec<String> {
-        self.told.as_mut().map(std::mem::take).unwrap_or_default()
+        self.told.as_mut().map_or_default(std::mem::take)
     }
 
     fn log_effect(&mut self, what: impl FnOnce() -> String) {

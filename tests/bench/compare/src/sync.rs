@@ -139,7 +139,7 @@ impl Iroh {
                 let (mut state_ahead, mut state_behind) = <(SyncOutcome, SyncOutcome)>::default();
                 let mut next = behind.sync_initial_message().map(Some).expect("a message");
                 while let Some(message) = next {
-                    let encoded = postcard::to_stdvec(&message).expect("it encodes");
+                    let encoded = postcard::to_vec(&message).expect("it encodes");
                     bytes += FRAME_HEADER_BYTES + encoded.len();
                     messages += 1;
                     let message: ProtocolMessage =

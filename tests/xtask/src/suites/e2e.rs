@@ -60,7 +60,7 @@ pub(crate) fn promises(cx: &Context) -> Result {
 pub(crate) fn console(cx: &Context) -> Result {
     tools::programs(cx, &["chromium"], "chromium")?;
     let bin = tools::pip(cx, "playwright", "python3", "playwright==1.66.1")?;
-    let axe = tools::npm(cx, "axe", "axe-core@4.14.1")?.join("axe-core/axe.min.js");
+    let axe = tools::npm(cx, "axe", "axe-core@4.14.2")?.join("axe-core/axe.min.js");
     let binary = cx.binary()?;
     let names = &cx.input.args;
     let script = "tests/e2e/console/run_console.py";

@@ -55,7 +55,7 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     let tsc = tools::typescript(cx)?.join(".bin/tsc");
     let console = "runtime-tokio/api/http/src/console/web";
     cmd!(sh, "{tsc} --project {console}").run()?;
-    let biome = tools::npm(cx, "biome", "@biomejs/biome@2.6.12")?.join(".bin/biome");
+    let biome = tools::npm(cx, "biome", "@biomejs/biome@2.6.13")?.join(".bin/biome");
     {
         let _inside = sh.push_dir(console);
         cmd!(sh, "{biome} ci --error-on-warnings").run()?;

@@ -134,7 +134,7 @@ impl Instance {
             transfer: self.ring.transfer_status(),
             is_transfer_failing: self.ring.is_transfer_failing(),
             is_lapsing: matches!(self.lock, LockState::Ending { is_lapsing: true, .. }),
-            stop: stop.map(Stopping::describe).unwrap_or_default(),
+            stop: stop.map_or_default(Stopping::describe),
             awaits_stops: !self.known_databases.is_empty(),
             is_stop_blocked: stop.is_some_and(Stopping::has_failed_again) || self.is_stop_blocked(),
             services: self.services.clone(),

@@ -62,8 +62,8 @@ impl Manifest {
     }
 
     pub(in crate::cluster) fn encode(&self) -> Vec<u8> {
-        let mut data =
-            postcard::to_extend(&self.files, Vec::from([self.level])).expect("a Vec can grow");
+        let mut data = Vec::from([self.level]);
+        postcard::to_extend(&self.files, &mut data).expect("serializing to a Vec cannot fail");
         data.extend_from_slice(&self.inline);
         data
     }

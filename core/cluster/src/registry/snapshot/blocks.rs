@@ -51,7 +51,7 @@ impl BlockWriter<'_> {
     }
 
     pub(crate) fn record(&mut self, record: &impl Serialize) -> Option<()> {
-        self.block = postcard::to_extend(record, core::mem::take(&mut self.block)).ok()?;
+        postcard::to_extend(record, &mut self.block).ok()?;
         if self.block.len() >= BLOCK_BYTES::get() { self.flush() } else { Some(()) }
     }
 

@@ -193,7 +193,7 @@ pub(super) fn rewritten<'n, T>(
             (done, with_last) = (spot.at, spot.shared);
             is_one &= fresh.is_none();
         }
-        let mut slot = spot.own().map(slot).unwrap_or_default();
+        let mut slot = spot.own().map_or_default(slot);
         same.iter().for_each(|one| change(&mut slot, one));
         if slot.past.len() > MAX_INLINE_REPLACED::get() {
             far.push((&same[0].0, core::mem::take(&mut slot.past)));

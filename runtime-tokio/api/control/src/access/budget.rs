@@ -161,7 +161,7 @@ impl Reservation {
                 Purpose::Request { .. } => limit / 4 * 3,
             };
             let add = |used: usize| used.checked_add(more).filter(|sum| *sum <= limit);
-            if used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+            if used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
                 self.budget.disconnect_stalled();
                 return Err(Exhausted);
             }

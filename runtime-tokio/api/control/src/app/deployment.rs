@@ -52,7 +52,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     doc.tcp_ports = definition.tcp.iter().map(|tcp| tcp.listen).collect();
     for (job, settings) in &definition.job {
         let history = records.jobs.get(&(name.clone(), job.clone()));
-        let mut runs = history.map(|history| history.runs.clone()).unwrap_or_default();
+        let mut runs = history.map_or_default(|history| history.runs.clone());
         // Only the next primary records this.
         let has_stopped = |run: &&mut Run| {
             view.report(name, run.node.0).is_none_or(|it| it.state != State::Ready)

@@ -116,7 +116,7 @@ impl Apps<'_> {
 fn plan(view: &View, next: &Definition, is_needed: bool) -> PlanDoc {
     let name = &next.name;
     let app = view.app(name).filter(|_| !deploy::awaits_first_version(view, name));
-    let old = app.map(|app| settings(&app.definition)).unwrap_or_default();
+    let old = app.map_or_default(|app| settings(&app.definition));
     let new = settings(next);
     let defaults = settings(&Definition::new(name.clone(), Vec::new()));
     let is_shown = |key: &&String| old.get(*key).or(defaults.get(*key)) != new.get(*key);

@@ -43,7 +43,7 @@ pub(super) struct Members {
 impl Members {
     pub(super) async fn of(hosted: &Hosted) -> Members {
         let status = hosted.node.cluster().status().await;
-        let members = status.map(|status| status.members).unwrap_or_default();
+        let members = status.map_or_default(|status| status.members);
         let unreachable = members.iter().filter(|member| !member.reachable);
         let condition = hosted.node.cluster().condition().await.ok();
         let round_trip_us = condition.and_then(|it| it.round_trip_us);

@@ -103,7 +103,7 @@ impl Apps<'_> {
                 let details = view.report(first, node).and_then(|it| it.details.as_ref());
                 let mut causes = details.into_iter().flat_map(|it| [&it.hook, &it.stop]);
                 let why = causes.find(|it| !it.is_empty());
-                let why = why.map(|it| format!(" ({it})")).unwrap_or_default();
+                let why = why.map_or_default(|it| format!(" ({it})"));
                 let message = format!(
                     "{} still runs {}, and the drain has made no progress for {} s{why}: `quorate \
                      app status {first}` has the details. The node is still draining; run the \

@@ -125,7 +125,7 @@ fn instance(app: &App, node: NodeId, report: &Report) -> InstanceDoc {
         current: report.build == app.build,
         failures: report.failures,
         since_ms: report.since_ms,
-        checks: report.details.as_ref().map(|it| it.checks.clone()).unwrap_or_default(),
+        checks: report.details.as_ref().map_or_default(|it| it.checks.clone()),
         why: report.problem().unwrap_or_default().to_owned(),
     }
 }
@@ -228,7 +228,7 @@ impl StatusContext<'_> {
             );
             let help = format!("after fixing the cause, `quorate app restart {name}`");
             let logs = self.logs_command(&node, report);
-            return verdict("failed", why, logs.map(|it| it + "; ").unwrap_or_default() + &help);
+            return verdict("failed", why, logs.map_or_default(|it| it + "; ") + &help);
         }
         if let Some((node, report)) = first(State::Pausing) {
             let (node, why) = (self.called.node(*node), &report.why);

@@ -36,7 +36,7 @@ impl Apps<'_> {
             forced.map_err(|error| self.failed(app.as_str(), &error))?;
             done = "forced";
         }
-        let name = name.map(|it| it.to_string()).unwrap_or_default();
+        let name = name.map_or_default(|it| it.to_string());
         self.send(super::AppAnswer::Done { name, done: done.to_owned(), note: None }).await
     }
 }

@@ -123,7 +123,7 @@ impl Files {
         for records in records.chunk_by(|a, b| a.at_ms / DAY_MS == b.at_ms / DAY_MS) {
             self.check(records[0].at_ms)?;
             let (mut file, mut lines) = (self.open(records[0].at_ms / DAY_MS)?, Vec::new());
-            let mut last = [b'\n'];
+            let mut last = *b"\n";
             file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
             lines.extend((last != *b"\n").then_some(b'\n'));
             records.iter().try_for_each(|record| encode(record, &mut lines))?;

@@ -178,7 +178,7 @@ impl Replicator {
 
     /// Returns the peers that have an open connection.
     async fn connected(&self) -> Vec<NodeId> {
-        let peers = self.hosted.node.peers().await.map(|(peers, _)| peers).unwrap_or_default();
+        let peers = self.hosted.node.peers().await.map_or_default(|(peers, _)| peers);
         peers.into_iter().filter(|peer| peer.open).map(|peer| peer.node).collect()
     }
 

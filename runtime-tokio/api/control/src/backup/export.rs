@@ -375,7 +375,7 @@ async fn registry(
         // An earlier version restores that key like any other.
         if item.lease.is_none() && item.key != LEVEL_KEY {
             keys += u64::from(!is_reserved(&item.key));
-            out = add_item(out, item);
+            add_item(&mut out, item);
         }
         if out.len() >= PIECE_BYTES {
             send_bytes(replies, std::mem::take(&mut out).into()).await?;
@@ -393,7 +393,8 @@ async fn registry(
         version: 1,
         lease: None,
     };
-    send_bytes(replies, add_item(out, level).into()).await?;
+    add_item(&mut out, level);
+    send_bytes(replies, out.into()).await?;
     let contents = Contents::Registry { revision: snapshot.revision() };
     reply(replies, BackupAnswer::PartEnd { contents, keys }).await?;
     Ok(Some(view))

@@ -46,10 +46,10 @@ impl RowReader {
 
 type RegistryRecord = (Bytes, Bytes, u64, u64, u64);
 
-pub(super) fn add_item(out: Vec<u8>, item: Item) -> Vec<u8> {
+pub(super) fn add_item(out: &mut Vec<u8>, item: Item) {
     let record: RegistryRecord =
         (item.key, item.value, item.create_revision, item.mod_revision, item.version);
-    postcard::to_extend(&record, out).expect("writing to a Vec cannot fail")
+    postcard::to_extend(&record, out).expect("serializing to a Vec cannot fail");
 }
 
 pub(super) fn read_items(mut bytes: &[u8]) -> Result<Vec<Item>, Failure> {

@@ -194,7 +194,7 @@ impl Primary for Shipper {
     }
 
     fn replicas(&self) -> Vec<Database> {
-        self.hosted.apps.as_ref().map(|apps| apps.databases(&self.name)).unwrap_or_default()
+        self.hosted.apps.as_ref().map_or_default(|apps| apps.databases(&self.name))
     }
 
     async fn positions(&self, replicas: &Vec<Database>) -> Option<Positions> {

@@ -209,14 +209,16 @@ async fn contents(
         return Err(refused(restoring::explanation(name.as_str())));
     }
     let founding = hosted.node.quick_status().await.map_err(node_failure)?.founding;
-    let mesh = founding.map(|it| it.store().to_string()).unwrap_or_default();
+    let mesh = founding.map_or_default(|it| it.store().to_string());
     let origin =
         Origin { mesh, node: hosted.node.id().to_string(), created_ms: now_ms(), scheduled: false };
     reply(replies, BackupAnswer::Exporting(origin)).await?;
     let (revision, item) =
         cluster.get(Key::App(name.clone()).text(), Read::Linearizable).await.map_err(failed)?;
     let (item, app) = item.zip(view.app(name)).ok_or_else(|| missing(name))?;
-    send_bytes(replies, add_item(Vec::new(), item).into()).await?;
+    let mut out = Vec::new();
+    add_item(&mut out, item);
+    send_bytes(replies, out.into()).await?;
     reply(replies, BackupAnswer::PartEnd { contents: Contents::Registry { revision }, keys: 0 })
         .await?;
     let mut checksums = Vec::new();

@@ -23,7 +23,7 @@ pub(super) fn selection(
     named: &[String],
     all: bool,
 ) -> Result<Option<Selection>, Failure> {
-    let kept = hosted.stores.as_ref().map(Stores::kept).unwrap_or_default();
+    let kept = hosted.stores.as_ref().map_or_default(Stores::kept);
     let mut selection = Selection { all, named: BTreeMap::new() };
     for text in named.iter().map(|text| text.trim()).filter(|text| *text != FIRST) {
         let (name, priority) =
@@ -51,7 +51,7 @@ pub(super) fn selection(
 
 /// Returns the IDs of the open stores that `selection` includes.
 pub(super) fn selected(hosted: &Hosted, selection: &Selection) -> Vec<Hash> {
-    let kept = hosted.stores.as_ref().map(Stores::kept).unwrap_or_default();
+    let kept = hosted.stores.as_ref().map_or_default(Stores::kept);
     let open = kept.iter().filter(|store| store.opened.is_ok());
     open.map(|store| store.declared.founding.store()).filter(|it| selection.contains(it)).collect()
 }
@@ -100,7 +100,7 @@ pub(super) async fn annotate(
     let all_blobs = mirror.blobs();
     let blobs = |store: Hash| all_blobs.get(&(store, id)).map(blobs_doc);
     doc.blobs = main.and_then(blobs);
-    for kept in hosted.stores.as_ref().map(Stores::kept).unwrap_or_default() {
+    for kept in hosted.stores.as_ref().map_or_default(Stores::kept) {
         let (name, store) = (kept.declared.name, kept.declared.founding.store());
         if !selection.contains(&store) {
             doc.other_stores.push(name);

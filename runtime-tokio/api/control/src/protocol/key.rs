@@ -51,7 +51,7 @@ impl KeyAsk {
             }
             KeyAsk::Approve { request } => {
                 let chain = quorate_runtime_tokio::keys::from_request(request);
-                let node = chain.map(|chain| chain.node().to_string()).unwrap_or_default();
+                let node = chain.map_or_default(|chain| chain.node().to_string());
                 store_write().audited("approve node key", &node)
             }
             KeyAsk::Forget { node } => change().audited("forget peer key", node),

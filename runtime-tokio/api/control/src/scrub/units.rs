@@ -156,7 +156,7 @@ impl Units {
     }
 
     fn app_damage(&self) -> Vec<Damage> {
-        self.hosted.apps.as_ref().map(Apps::damage).unwrap_or_default()
+        self.hosted.apps.as_ref().map_or_default(Apps::damage)
     }
 }
 

@@ -186,7 +186,8 @@ fn an_oversized_response_is_truncated_and_flagged() {
     assert!(length <= 512 && is_cut && count > 20, "{length} {count}");
     assert!(!told(&query, Over::Tcp).1);
     assert_eq!(told(&query, Over::Tcp).2, 500);
-    *query.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: 4_096, version: 0 });
+    *query.opt_mut() =
+        Some(OPT { opt_codes: Vec::new(), udp_packet_size: 4_096, version: 0, flags: 0 });
     let (length, is_cut, more) = told(&query, Over::Udp);
     assert!(length <= 1_232 && is_cut && more > 2 * count, "{length} {more}");
 }

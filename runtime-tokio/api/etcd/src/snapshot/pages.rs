@@ -172,7 +172,7 @@ impl<'a> Writer<'a> {
         for part in [&page_header(id, kind, elements.len(), pages)[..], &table, &data, padding] {
             self.out.write_all(part)?;
         }
-        let key = elements.first().map(|first| first.key.clone()).unwrap_or_default();
+        let key = elements.first().map_or_default(|first| first.key.clone());
         Ok(Element { key, value: Vec::new(), child: id })
     }
 

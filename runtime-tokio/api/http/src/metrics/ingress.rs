@@ -8,7 +8,7 @@ use quorate_control::exposition::Exposition;
 use crate::Front;
 
 pub(super) fn export(out: &mut Exposition, state: &Front, names_apps: bool) {
-    let traffic = state.hosted.instances.as_ref().map(|it| it.traffic.clone()).unwrap_or_default();
+    let traffic = state.hosted.instances.as_ref().map_or_default(|it| it.traffic.clone());
     out.gauge("quorate_ingress_connections", "Open connections of the ingress's clients");
     out.sample(&[], traffic.connections.load(Relaxed));
     out.counter(

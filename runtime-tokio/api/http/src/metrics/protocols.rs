@@ -45,7 +45,7 @@ const VERIFICATIONS: &[Series<StoreState>] = &[
 pub(super) async fn export(out: &mut Exposition, state: &Front, stores: &[StoreState]) {
     of_stores(out, stores);
     // Only the main store has a cluster. The others have links to the same peers.
-    let main = stores.first().map(|(.., counters)| *counters).unwrap_or_default();
+    let main = stores.first().map_or_default(|(.., counters)| *counters);
     out.counter("quorate_heartbeats_sent_total", "Heartbeats sent to peers")
         .sample(&[], main.heartbeats.sent);
     let help = "Heartbeats after which nothing arrived from the peer until the next was due";

@@ -37,7 +37,7 @@ impl Progress {
         }
         self.bar.set_position(done);
         if self.bar.is_hidden() && last_line.elapsed() >= LINE_EVERY {
-            let of = total.map(|total| format!(" of {}", size(total))).unwrap_or_default();
+            let of = total.map_or_default(|total| format!(" of {}", size(total)));
             note(&format!("{}: {}{of}", label.escape_debug(), size(done)));
             *last_line = Instant::now();
         }

@@ -411,14 +411,14 @@ pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failur
             within(limit, Ask::Delete { key: blob(key), given })
         }
         RegCommand::List { prefix, limit, keys_only, read: consistency, deadline } => {
-            let prefix = prefix.map(blob).unwrap_or_default();
+            let prefix = prefix.map_or_default(blob);
             within(deadline, Ask::List { prefix, limit, keys_only, read: read(consistency) })
         }
         RegCommand::Watch { prefix, key, name, from, once: _ } => {
             let target = match (key, name) {
                 (Some(key), _) => TargetDoc::Key(blob(key)),
                 (None, Some(name)) => TargetDoc::Name(blob(name)),
-                (None, None) => TargetDoc::Prefix(prefix.map(blob).unwrap_or_default()),
+                (None, None) => TargetDoc::Prefix(prefix.map_or_default(blob)),
             };
             with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Watch { target, from })
         }
@@ -583,11 +583,9 @@ impl Show for Answer {
                 writeln!(out, "deleted {}, revision {revision}", print::keys(*count))
             }
             Answer::RangeChange { revision, key, item, previous } => {
-                let value = item.as_ref().map(|it| line(&it.value)).unwrap_or_default();
-                let previous = previous
-                    .as_ref()
-                    .map(|it| format!("  (was {})", line(&it.value)))
-                    .unwrap_or_default();
+                let value = item.as_ref().map_or_default(|it| line(&it.value));
+                let previous =
+                    previous.as_ref().map_or_default(|it| format!("  (was {})", line(&it.value)));
                 let mark = if item.is_some() { '*' } else { '-' };
                 writeln!(out, "{mark} {revision:>8}  {:<KEY_COLUMN$} {value}{previous}", line(key))
             }

@@ -20,8 +20,8 @@ pub(super) fn keys(count: u64) -> String {
 
 fn describe_listener(etcd: &EtcdDoc) -> String {
     let EtcdDoc { url, connections, watches, .. } = etcd;
-    let users = etcd.users.map(|count| format!(", users: {count}")).unwrap_or_default();
-    let problem = etcd.problem.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
+    let users = etcd.users.map_or_default(|count| format!(", users: {count}"));
+    let problem = etcd.problem.as_ref().map_or_default(|it| format!("; {it}"));
     format!("{url}; connections: {connections}, watches: {watches}{users}{problem}")
 }
 
@@ -43,7 +43,7 @@ pub(super) fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
 /// Formats a key's revision, version and lease, which are printed separately from its raw value.
 pub(super) fn key_metadata(item: &KeyDoc) -> String {
     let KeyDoc { mod_revision, version, lease, .. } = item;
-    let lease = lease.map(|lease| format!(", attached to lease {lease}")).unwrap_or_default();
+    let lease = lease.map_or_default(|lease| format!(", attached to lease {lease}"));
     format!("revision {mod_revision}, version {version}{lease}")
 }
 
@@ -51,7 +51,7 @@ pub(super) fn row(out: &mut Output, item: &KeyDoc) -> io::Result<()> {
     if out.shown() == 1 {
         writeln!(out, "{:<KEY_COLUMN$} {:>8} {:>7}  value", "key", "revision", "version")?;
     }
-    let lease = item.lease.map(|lease| format!("  (lease {lease})")).unwrap_or_default();
+    let lease = item.lease.map_or_default(|lease| format!("  (lease {lease})"));
     let (key, value) = (line(&item.key), line(&item.value));
     let KeyDoc { mod_revision, version, .. } = item;
     writeln!(out, "{key:<KEY_COLUMN$} {mod_revision:>8} {version:>7}  {value}{lease}")

@@ -73,7 +73,7 @@ impl Show for DeployDoc {
         let DeployDoc { name, number, .. } = self;
         match self.phase {
             Phase::Ready => {
-                let site = self.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
+                let site = self.urls.first().map_or_default(|url| format!(" at {url}"));
                 writeln!(out, "deploy {number} of {name} is ready{site}")
             }
             // The command's error describes it.
@@ -99,8 +99,7 @@ pub(in crate::cli) fn history(
             Kind::Rollback => "rollback",
             _ => "found",
         };
-        let commit =
-            Some(format!("commit {}", deploy.commit)).filter(|_| !deploy.commit.is_empty());
+        let commit = (!deploy.commit.is_empty()).then(|| format!("commit {}", deploy.commit));
         let author = Some(deploy.author.clone()).filter(|it| !it.is_empty());
         let program = deploy.artifact.clone().or(deploy.image.clone());
         let details: Vec<String> = [program, commit, author].into_iter().flatten().collect();

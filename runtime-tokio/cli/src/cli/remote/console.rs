@@ -34,7 +34,7 @@ pub(in crate::cli) async fn run(
 ) -> Result<(), Failure> {
     let Some(link) = link::current() else {
         let url = format!("http://{}/console/", console.http);
-        return show(&url, Some(&url).filter(|_| !console.no_browser), out);
+        return show(&url, (!console.no_browser).then_some(&url), out);
     };
     link.helper(&["reach", &console.http])?.finish()?;
     let cannot =
@@ -46,7 +46,7 @@ pub(in crate::cli) async fn run(
     let page = data.join("console.html").to_string_lossy().into_owned();
     fs::write(&page, format!(r#"<meta http-equiv="refresh" content="0; url={url}">"#))
         .map_err(cannot)?;
-    show(&url, Some(&page).filter(|_| !console.no_browser), out)?;
+    show(&url, (!console.no_browser).then_some(&page), out)?;
     note(&format!(
         "it leads to {} until Ctrl-C. Its token can do anything there for 12 hours",
         link.server()

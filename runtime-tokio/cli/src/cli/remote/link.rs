@@ -70,7 +70,7 @@ pub(in crate::cli) fn open(target: Target, is_quiet: bool) -> Result<PathBuf, Fa
     *link.first.lock().unwrap_or_else(PoisonError::into_inner) = Some(channel);
     if !is_quiet {
         let through = Some(link.server().to_string()).filter(|it| *it != link.target.name);
-        let through = through.map(|it| format!(", through {it}")).unwrap_or_default();
+        let through = through.map_or_default(|it| format!(", through {it}"));
         announce_changes(format!("cluster: {}{through}", link.target.name));
     }
     link.listen(&link.directory, link.target.context.data.clone())?;

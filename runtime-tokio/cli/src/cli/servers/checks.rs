@@ -116,8 +116,8 @@ impl Peer<'_> {
         let with_port = |host: String| match host.parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() => None,
             Ok(ip) => Some(SocketAddr::new(ip, PEER_PORT).to_string()),
-            Err(_) => Some(format!("{host}:{PEER_PORT}"))
-                .filter(|_| !host.is_empty() && host != "localhost"),
+            Err(_) if host.is_empty() || host == "localhost" => None,
+            Err(_) => Some(format!("{host}:{PEER_PORT}")),
         };
         let mut all: Vec<String> = hosts.filter_map(with_port).collect();
         all.dedup();

@@ -75,11 +75,11 @@ impl Setup {
             probed.filter_map(|it| it.map_err(|why| problems.push(why.message)).ok()).collect();
         problems.extend(checks::duplicates(&given));
         // A member that is down does not keep others from joining.
-        let mut all = known.map(|(cluster, _)| cluster.members).unwrap_or_default();
+        let mut all = known.map_or_default(|(cluster, _)| cluster.members);
         let unseen = given.iter().filter(|new| all.iter().all(|it| it.ssh != new.ssh));
         all.extend(unseen.cloned().collect::<Vec<_>>());
         let cluster = Cluster::of(&all);
-        let members = cluster.as_ref().map(|it| it.members.clone()).unwrap_or_default();
+        let members = cluster.as_ref().map_or_default(|it| it.members.clone());
         let stays = |machine: &Machine| {
             Some(&machine.ssh) != leaving && members.iter().any(|it| it.ssh == machine.ssh)
         };

@@ -30,7 +30,7 @@ fn argument(setting: &Declaration) -> Arg {
     if setting.kind == Kind::Switch {
         return argument.help(help).action(ArgAction::SetTrue);
     }
-    let default = setting.default.map(|it| format!(" [default: {it}]")).unwrap_or_default();
+    let default = setting.default.map_or_default(|it| format!(" [default: {it}]"));
     let action = if setting.kind == Kind::List { ArgAction::Append } else { ArgAction::Set };
     let argument = argument.help(format!("{help}{default}")).action(action);
     let argument = argument.value_name(setting.value_name).value_parser(value_parser!(OsString));

@@ -33,7 +33,7 @@ impl Server {
     pub(crate) fn https(folder: PathBuf) -> Server {
         let certificate = CertificateDer::from_pem_slice(LOCALHOST.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(LOCALHOST.as_bytes()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(quorate_runtime_tokio::net::tls::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider);
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![certificate], key).unwrap();
@@ -66,7 +66,7 @@ impl Server {
                     continue;
                 }
                 let once = |left: usize| left.checked_sub(1);
-                let fails = unwell.fetch_update(Ordering::SeqCst, Ordering::SeqCst, once).is_ok();
+                let fails = unwell.try_update(Ordering::SeqCst, Ordering::SeqCst, once).is_ok();
                 // Ignore errors: a client disconnects if it rejects the certificate or the size.
                 let _ = match &tls {
                     None => answer(stream, &folder, fails),

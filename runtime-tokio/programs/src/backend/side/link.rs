@@ -62,7 +62,7 @@ impl Sender {
     }
 
     pub(super) fn send(&self, message: &impl Serialize) -> io::Result<()> {
-        let payload = postcard::to_allocvec(message).map_err(io::Error::other)?;
+        let payload = postcard::to_vec(message).map_err(io::Error::other)?;
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let mut stream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         stream.write_all(&[&length.to_le_bytes()[..], &payload].concat())

@@ -204,7 +204,7 @@ impl Snapshot {
     /// Returns the addresses of one of a service's containers. Different `turns` spread the load.
     pub fn addresses(&self, service: &str, turn: usize) -> Vec<IpAddr> {
         let all = || self.running.values().filter(|it| it.service == service);
-        all().nth(turn % all().count().max(1)).map(|it| it.addresses.clone()).unwrap_or_default()
+        all().nth(turn % all().count().max(1)).map_or_default(|it| it.addresses.clone())
     }
 }
 

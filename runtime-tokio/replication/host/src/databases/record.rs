@@ -127,7 +127,7 @@ mod tests {
         }
         for end in 0..intact.len() {
             let read = decode(&intact[..end]).unwrap().intact();
-            assert_eq!(read, Some(record.clone()).filter(|_| end + 1 >= intact.len() / 2));
+            assert_eq!(read, (end + 1 >= intact.len() / 2).then_some(record.clone()));
         }
         let later = format!("{} 2 {{}}\n", checksum(b"2 {}"));
         assert!(decode(later.as_bytes()).unwrap_err().to_string().contains("upgrade this node"));

@@ -61,7 +61,7 @@ impl BackgroundTasks<'_> {
                 let (copy, ready) = (machine.replication(), machine.replication().ready_copies());
                 let short = match machine.is_attached() {
                     true => edge.progress.borrow().short,
-                    false => Some((ready, wanted)).filter(|_| ready < wanted),
+                    false => (ready < wanted).then_some((ready, wanted)),
                 };
                 ReplicaStatus {
                     is_primary: copy.writes_under().is_some(),
@@ -121,15 +121,13 @@ impl BackgroundTasks<'_> {
             lost_under: entry.flatten().filter(|_| lost).map(|set| set.token),
             absent,
             failed,
-            aside: quarantined
-                .map(|quarantined| quarantined.display().to_string())
-                .unwrap_or_default(),
+            aside: quarantined.map_or_default(|quarantined| quarantined.display().to_string()),
             ..CopyReport::default()
         };
         report.has_files = absent && found.has_files;
         if report.aside.is_empty() && self.spec.name.as_str() == ARCHIVE {
             let files = latest_quarantine(&self.node_context.folder.join(self.spec.app.as_str()));
-            report.aside = files.map(|it| format!("{}/", it.display())).unwrap_or_default();
+            report.aside = files.map_or_default(|it| format!("{}/", it.display()));
         }
         let mut notes = Vec::new();
         if status.is_primary {

@@ -28,7 +28,7 @@ pub struct ZoneTicket {
 
 impl std::fmt::Display for ZoneTicket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let bytes = postcard::to_allocvec(self).map_err(|_| std::fmt::Error)?;
+        let bytes = postcard::to_vec(self).map_err(|_| std::fmt::Error)?;
         write!(f, "{PREFIX}{}", to_text(bytes))
     }
 }

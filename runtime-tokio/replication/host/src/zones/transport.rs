@@ -220,9 +220,9 @@ mod tests {
     #[test]
     fn a_vote_has_the_encoding_of_earlier_versions() {
         let announcement = Box::new(Zone::new(ZoneId([1; 16]), String::new()).says(Vec::new()));
-        let released = postcard::to_allocvec(&(4_u8, &announcement, true)).unwrap();
+        let released = postcard::to_vec(&(4_u8, &announcement, true)).unwrap();
         let vote = ZoneResponse::Voted { announcement, granted: true };
-        assert_eq!(postcard::to_allocvec(&vote).unwrap(), released);
+        assert_eq!(postcard::to_vec(&vote).unwrap(), released);
         assert_eq!(decode::<ZoneResponse, Trailer>(&released).unwrap().0, vote);
     }
 
@@ -230,12 +230,12 @@ mod tests {
     fn a_trailer_is_read_with_and_without_its_token() {
         type Earlier = (bool, Vec<u8>, bool, Vec<u8>);
         let fields: Earlier = (true, Vec::new(), false, b"{}".to_vec());
-        let earlier = postcard::to_allocvec(&(ZoneResponse::Pages, &fields)).unwrap();
+        let earlier = postcard::to_vec(&(ZoneResponse::Pages, &fields)).unwrap();
         let trailer = decode::<ZoneResponse, Trailer>(&earlier).unwrap().1.unwrap();
         assert_eq!((trailer.is_confirmed, trailer.token), (true, None));
 
         let trailer = Trailer { token: Some(300), ..trailer };
-        let new = postcard::to_allocvec(&(ZoneResponse::Pages, &trailer)).unwrap();
+        let new = postcard::to_vec(&(ZoneResponse::Pages, &trailer)).unwrap();
         assert_eq!(decode::<ZoneResponse, Trailer>(&new).unwrap().1, Some(trailer));
         assert_eq!(decode::<ZoneResponse, Earlier>(&new).unwrap().1, Some(fields));
     }
@@ -246,11 +246,11 @@ mod tests {
         let answer =
             ZoneResponse::Status { announcement, positions: None, given: None, idle: None };
         let trailer = Trailer { is_confirmed: true, ..Trailer::default() };
-        let new = postcard::to_allocvec(&(&answer, &trailer)).unwrap();
+        let new = postcard::to_vec(&(&answer, &trailer)).unwrap();
         assert!(matches!(postcard::from_bytes(&new), Ok(ZoneResponse::Status { .. })));
         assert_eq!(decode::<ZoneResponse, Trailer>(&new).unwrap().1, Some(trailer));
         assert_eq!(
-            decode::<ZoneResponse, Trailer>(&postcard::to_allocvec(&answer).unwrap()).unwrap().1,
+            decode::<ZoneResponse, Trailer>(&postcard::to_vec(&answer).unwrap()).unwrap().1,
             None
         );
     }

@@ -70,11 +70,11 @@ fn append(folder: &Path, lines: &[u8]) -> io::Result<()> {
     }
     let mut file = File::options().create(true).read(true).append(true).mode(0o600).open(path)?;
     // A crash or a full disk may have left half a line, which must not swallow the next one.
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, at)?;
     }
-    if last != [b'\n'] {
+    if last != *b"\n" {
         file.write_all(b"\n")?;
     }
     file.write_all(lines)

@@ -120,7 +120,7 @@ impl Instances {
     }
 
     fn own_samples(&self, app: &Name) -> Vec<Sample> {
-        self.traffic.apps().get(app).map(|it| it.samples()).unwrap_or_default()
+        self.traffic.apps().get(app).map_or_default(|it| it.samples())
     }
 
     async fn own_entries(

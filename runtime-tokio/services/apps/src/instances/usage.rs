@@ -52,7 +52,7 @@ impl Apps {
     #[must_use]
     pub fn usage(&self, app: &Name) -> Vec<Sample> {
         let served = self.local.serving.get(app);
-        served.map(|(it, _)| it.usage.borrow().total.clone().into()).unwrap_or_default()
+        served.map_or_default(|(it, _)| it.usage.borrow().total.clone().into())
     }
 
     /// Returns the same for each service of a stack.

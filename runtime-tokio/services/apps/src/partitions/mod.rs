@@ -79,7 +79,7 @@ impl Partitions {
                 Root(path_of(&self.folder, name, &app.definition.partition_data.as_ref()?.path));
             Some((
                 name.clone(),
-                (root, view.ring(name).map(|it| it.locations().clone()).unwrap_or_default()),
+                (root, view.ring(name).map_or_default(|it| it.locations().clone())),
             ))
         });
         self.rings.send_if_modified(|known| std::mem::replace(known, rings.collect()) != *known);

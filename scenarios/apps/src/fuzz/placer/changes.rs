@@ -93,7 +93,7 @@ impl CaseShape {
             capacity: rng.one_in(self.sparse).then(|| rng.below(6) as u32),
             window: self.window(rng),
         };
-        entry(&Key::Card(at), Some(&card).filter(|_| !rng.one_in(8)))
+        entry(&Key::Card(at), (!rng.one_in(8)).then_some(&card))
     }
 
     /// Draws a registry change.
@@ -111,7 +111,7 @@ impl CaseShape {
                 let state = if rng.one_in(2) { State::Failed } else { rng.any(&STATES) };
                 let mut it = report(state, app.build - rng.below(4) / 3);
                 it.token = rng.one_in(4).then(|| rng.below(2 * revision + 1));
-                entry(&Key::Report(name, at), Some(&it).filter(|_| !rng.one_in(6)))
+                entry(&Key::Report(name, at), (!rng.one_in(6)).then_some(&it))
             }
             (11, _) => {
                 let key = Key::Ring(name, Spot::Owner(rng.below(5) as u16));

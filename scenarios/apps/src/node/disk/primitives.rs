@@ -236,7 +236,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn take_captured(&mut self) -> Result<bool, FileError> {
-        let recent = self.file().map(|file| file.wal.clone()).unwrap_or_default();
+        let recent = self.file().map_or_default(|file| file.wal.clone());
         let whole_reads = self.details.whole_reads;
         let is_taken = self.take()?;
         self.details.whole_reads = whole_reads;

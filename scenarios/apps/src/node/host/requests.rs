@@ -107,6 +107,6 @@ impl Node {
 
 /// Encodes and decodes a message as the runtime does.
 fn through_the_wire<T: serde::Serialize + serde::de::DeserializeOwned>(message: &T) -> T {
-    let bytes = postcard::to_allocvec(message).expect("a zone's message can be encoded");
+    let bytes = postcard::to_vec(message).expect("a zone's message can be encoded");
     postcard::from_bytes(&bytes).expect("a zone's message can be decoded")
 }

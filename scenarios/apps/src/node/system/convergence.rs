@@ -157,7 +157,7 @@ impl Deployment {
 
     pub(super) fn check_final_rows(&self, view: &View<'_, Self>) -> Result<(), String> {
         let (primary, client) = self.running(view).next().expect("the deployment has converged");
-        let live = view.machine(primary).map(rows).unwrap_or_default();
+        let live = view.machine(primary).map_or_default(rows);
         self.ledger.check_rows(client.claim, &live)?;
         if !self.ledger.missing(&live).is_empty() {
             view.mark("lost rows are quarantined");

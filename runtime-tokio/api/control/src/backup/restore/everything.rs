@@ -358,7 +358,7 @@ async fn check_snapshots(plan: &mut Plan, backup: &Origin) -> Option<String> {
     };
     // Another mesh's snapshot may be from a rehearsal, so the operator must choose.
     let own = newest.ok().flatten().filter(|it| it.mesh == backup.mesh);
-    let id = own.map(|it| format!(" --id {} --increments", it.id)).unwrap_or_default();
+    let id = own.map_or_default(|it| format!(" --id {} --increments", it.id));
     Some(format!(
         "`{name}` is stopped because its snapshots {why}. Restore them with `quorate backup restore \
          {location} --app {name}{id}`, or accept the backup's data with `quorate app start {name}`"

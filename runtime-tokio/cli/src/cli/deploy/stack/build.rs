@@ -36,7 +36,7 @@ pub(super) fn run(
             command.env_remove(variable);
         }
     }
-    let place = builder.map(|it| format!(" on {}", it.server())).unwrap_or_default();
+    let place = builder.map_or_default(|it| format!(" on {}", it.server()));
     note(&format!("building the images{place}; `--no-build` skips this"));
     let cannot = |error| Failure::failed(format!("cannot run Compose: {error}"));
     // Standard output may be JSON.

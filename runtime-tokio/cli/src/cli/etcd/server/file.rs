@@ -133,7 +133,7 @@ fn text_of(node: &Node, is_exact: bool) -> Option<String> {
 /// Returns a number in decimal digits. Go's templates write large integers with an exponent.
 fn number(text: &str) -> Option<String> {
     let is_numeric = text.starts_with(|char: char| char.is_ascii_digit()) && !text.contains('_');
-    let text = Some(text).filter(|_| is_numeric)?;
+    let text = is_numeric.then_some(text)?;
     let whole = whole_number(text).map(|number| number.to_string());
     whole.or_else(|| text.parse::<f64>().ok().filter(|it| it.is_finite()).map(|it| it.to_string()))
 }

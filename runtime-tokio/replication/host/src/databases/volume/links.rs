@@ -202,7 +202,7 @@ async fn send(
 /// Returns a message's frame: its length, the length of the message, and the compressed message. Most of a
 /// small commit is the journal's own blocks, which are nearly empty.
 fn encode(message: &Message) -> io::Result<Vec<u8>> {
-    let plain = postcard::to_allocvec(message).map_err(io::Error::other)?;
+    let plain = postcard::to_vec(message).map_err(io::Error::other)?;
     let mut frame = vec![0; 8 + get_maximum_output_size(plain.len())];
     let packed = compress_into(&plain, &mut frame[8..]).map_err(io::Error::other)?;
     frame.truncate(8 + packed);
