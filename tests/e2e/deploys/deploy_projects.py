@@ -14,6 +14,7 @@ FAULTS = ("exits", "hangs", "answers-500", "failing-migration", "missing-interpr
 SOURCES = Path(__file__).parent
 # The system's own, which the nodes and the images have at this path too.
 PYTHON = "/usr/bin/python3"
+NODE = shutil.which("node") or "/usr/bin/node"
 INSTALL_TIMEOUT_S = 600
 FIRST_MIGRATION = "CREATE TABLE note (text TEXT NOT NULL)"
 DJANGO_MIGRATION = """from django.db import migrations
@@ -138,8 +139,8 @@ class Express(Project):
     # libsql is SQLite with prebuilt binaries on npm.
     packages = ("express@5", "libsql@0.5")
     libraries = "node_modules"
-    serve = "/usr/bin/node server.js"
-    migrate = "/usr/bin/node migrate.js"
+    serve = f"{NODE} server.js"
+    migrate = f"{NODE} migrate.js"
 
     @classmethod
     def _install(cls, folder: Path) -> None:
@@ -149,7 +150,7 @@ class Express(Project):
     def _runtime(self) -> list[Path]:
         # Debian's build keeps a part of its JavaScript outside the executable.
         parts = [Path("/usr/share/nodejs", it) for it in ("acorn", "acorn-walk", "cjs-module-lexer", "undici")]
-        return [Path("/usr/bin/node"), *filter(Path.exists, parts)]
+        return [Path(NODE), *filter(Path.exists, parts)]
 
     def _write_migrations(self, folder: Path, statements: list[str]) -> None:
         for index, statement in enumerate(statements):
