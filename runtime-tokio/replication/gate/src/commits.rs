@@ -8,8 +8,8 @@
 //!
 //! | blocked call | the gate | why |
 //! |---|---|---|
-//! | write of a commit frame's page | writes it, fsyncs the WAL | it completes the commit |
-//! | write of a commit frame's missing checksum | the same | SQLite adds the checksums last if a transaction has overwritten its own frames |
+//! | write of a commit frame's page, after its header | writes it, fsyncs the WAL | it completes the commit before SQLite 3.55 |
+//! | write of a commit frame's header, after its page | the same | it does so from 3.55, and in any version if a transaction has overwritten its own frames, whose checksums are then added last |
 //! | write of the first frame's page | fsyncs the WAL, without the host | under an old header, a partly overwritten WAL would be replayed |
 //! | `ftruncate` of the database | fsyncs the database | it ends each complete checkpoint, after which the WAL may be overwritten |
 //! | any other fsync of the WAL | | the gate may have been unable to inspect the writes |
@@ -63,6 +63,9 @@ struct Database {
     wal: Option<Opened>,
     /// The thread of the last blocked commit, and the WAL's header at that time.
     last_commit: Option<(u32, [u8; HEADER_BYTES])>,
+    /// The offset of the frame header that was written last, if it is a commit without a checksum.
+    /// Such a header has no salts either, so nothing else tells it from a leftover.
+    blank_commit: Option<u64>,
     syncer: Syncer,
 }
 
@@ -79,6 +82,7 @@ impl Database {
             wal_path: wal_path.into(),
             wal: None,
             last_commit: None,
+            blank_commit: None,
             syncer: Syncer::start()?,
         })
     }
@@ -107,6 +111,15 @@ impl Database {
         self.wal_path.parent().map(|directory| fs::open(directory)?.sync_all()).transpose()?;
         (self.wal, self.last_commit) = (Some(wal), None);
         Ok(true)
+    }
+
+    /// Returns whether writing the page of the frame at `offset` completes a commit.
+    fn awaits_page(&self, wal: &File, offset: u64) -> io::Result<bool> {
+        match FrameHeader::read(wal, self.page_size, offset)?.filter(FrameHeader::is_commit) {
+            Some(header) if header.is_blank() => Ok(self.blank_commit == Some(offset)),
+            Some(header) => header.is_current(wal),
+            None => Ok(false),
+        }
     }
 
     /// Returns whether an fsync of the WAL by `thread` has nothing to do, because it follows a
@@ -380,10 +393,11 @@ impl CommitGate {
 
     fn on_frame_header(&mut self, held: &Held) -> io::Result<Verdict> {
         let mut header = FrameHeader::default();
+        let follows_blank = self.databases.iter().any(|it| it.blank_commit.is_some());
         match held.read_data(&mut header.0) {
             // SQLite's buffer is on its stack. The kernel decides about other memory.
             Err(error) if error.raw_os_error() == Some(libc::EFAULT) => return Ok(Verdict::Pass),
-            Ok(()) if !header.is_commit() => return Ok(Verdict::Pass),
+            Ok(()) if !header.is_commit() && !follows_blank => return Ok(Verdict::Pass),
             read => read?,
         }
         let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
@@ -394,13 +408,13 @@ impl CommitGate {
             }
             return self.on_other_file(held, &file, FRAME_HEADER_BYTES);
         };
-        let (database, offset) = (&self.databases[at], held.offset()?);
-        match FrameHeader::read(&wal, database.page_size, offset)? {
-            Some(old) if header.completes(&old) => {
-                Ok(Verdict::Wait(None, Step::Write { at, wal, data: header.0.to_vec(), offset }))
-            }
-            _ => Ok(Verdict::Pass),
+        let offset = held.offset()?;
+        let database = &mut self.databases[at];
+        database.blank_commit = (header.is_commit() && header.is_blank()).then_some(offset);
+        if !header.completes_commit(&wal, database.page_size, offset)? {
+            return Ok(Verdict::Pass);
         }
+        Ok(Verdict::Wait(None, Step::Write { at, wal, data: header.0.to_vec(), offset }))
     }
 
     fn on_page(&mut self, held: &Held, length: usize) -> io::Result<Verdict> {
@@ -408,12 +422,12 @@ impl CommitGate {
         let Some((at, wal)) = self.find_wal(&file)? else {
             return self.on_other_file(held, &file, length);
         };
-        let (page_size, offset) = (self.databases[at].page_size, held.offset()?);
+        let database = &self.databases[at];
+        let offset = held.offset()?;
         let is_first = offset == (HEADER_BYTES + FRAME_HEADER_BYTES) as u64;
         let unsynced = is_first.then(|| Arc::clone(&wal));
-        let header =
-            FrameHeader::read(&wal, page_size, offset.saturating_sub(FRAME_HEADER_BYTES as u64))?;
-        if length != page_size as usize || !header.is_some_and(|header| header.is_commit()) {
+        let frame_at = offset.saturating_sub(FRAME_HEADER_BYTES as u64);
+        if length != database.page_size as usize || !database.awaits_page(&wal, frame_at)? {
             return Ok(if is_first { Verdict::Wait(unsynced, Step::Pass) } else { Verdict::Pass });
         }
         let mut data = vec![0; length];

@@ -16,6 +16,8 @@ use crate::wal::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES};
 
 /// The start of a WAL, without the bit that gives the byte order of its checksums.
 const MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
+/// SQLite's largest page size. The program controls the WAL's header.
+const MAX_PAGE_BYTES: u32 = 65_536;
 
 /// Performs a write of `length` bytes if it completes a commit, and then returns the WAL's path.
 pub(crate) fn complete_commit(held: &Held, length: usize) -> io::Result<Option<PathBuf>> {
@@ -25,22 +27,45 @@ pub(crate) fn complete_commit(held: &Held, length: usize) -> io::Result<Option<P
     let header = wal::read::<HEADER_BYTES>(&file, 0)?.filter(|it| it.starts_with(&MAGIC));
     let Some(header) = header else { return Ok(None) };
     let page_size = u32::from_be_bytes([header[8], header[9], header[10], header[11]]);
-    let offset = held.offset()?;
-    let is_header = length == FRAME_HEADER_BYTES;
-    let frame_at =
-        if is_header { offset } else { offset.saturating_sub(FRAME_HEADER_BYTES as u64) };
-    let frame = FrameHeader::read(&file, page_size, frame_at)?.filter(FrameHeader::is_commit);
-    let Some(frame) = frame.filter(|_| is_header || length == page_size as usize) else {
-        return Ok(None);
-    };
-    let mut data = vec![0; length];
-    held.read_data(&mut data)?;
-    if data.as_slice().try_into().is_ok_and(|new| !FrameHeader(new).completes(&frame)) {
+    if page_size > MAX_PAGE_BYTES {
         return Ok(None);
     }
+    let offset = held.offset()?;
+    let data = match length {
+        FRAME_HEADER_BYTES => last_header(held, &file, page_size, offset)?,
+        _ if length == page_size as usize => last_page(held, &file, page_size, offset)?,
+        _ => None,
+    };
+    let Some(data) = data else { return Ok(None) };
     held.check_is_blocked()?;
     file.write_all_at(&data, offset)?;
     Ok(Some(path))
+}
+
+/// Returns the frame header that the call writes, if it completes a commit.
+fn last_header(
+    held: &Held,
+    wal: &File,
+    page_size: u32,
+    offset: u64,
+) -> io::Result<Option<Vec<u8>>> {
+    let mut header = FrameHeader::default();
+    held.read_data(&mut header.0)?;
+    Ok(header.completes_commit(wal, page_size, offset)?.then(|| header.0.to_vec()))
+}
+
+/// Returns the page that the call writes, if it may complete a commit. A blank header may be a leftover,
+/// which only makes the host replicate the files once more.
+fn last_page(held: &Held, wal: &File, page_size: u32, offset: u64) -> io::Result<Option<Vec<u8>>> {
+    let frame_at = offset.saturating_sub(FRAME_HEADER_BYTES as u64);
+    let header = FrameHeader::read(wal, page_size, frame_at)?.filter(FrameHeader::is_commit);
+    let Some(header) = header else { return Ok(None) };
+    if !header.is_blank() && !header.is_current(wal)? {
+        return Ok(None);
+    }
+    let mut page = vec![0; page_size as usize];
+    held.read_data(&mut page)?;
+    Ok(Some(page))
 }
 
 fn is_wal_name(path: &Path) -> bool {

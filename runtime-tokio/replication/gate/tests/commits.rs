@@ -224,16 +224,26 @@ for line in sys.stdin: threading.Thread(target=run, args=[line]).start()";
 
     /// Runs a line to its end, and lets every barrier pass meanwhile.
     fn run(&mut self, line: &str) {
+        self.waits_in(line);
+    }
+
+    /// Like `run`, and returns whether there was a barrier.
+    fn waits_in(&mut self, line: &str) -> bool {
         self.begin(line);
         let Obedient { lines, barriers, .. } = self;
+        let mut has_waited = false;
         thread::scope(|scope| {
             let result = scope.spawn(|| lines.next().unwrap().unwrap());
             while !result.is_finished() {
-                barriers.try_iter().for_each(|end| end.send(Ok(())).unwrap());
+                for end in barriers.try_iter() {
+                    has_waited = true;
+                    end.send(Ok(())).unwrap();
+                }
                 thread::yield_now();
             }
             assert_eq!(result.join().unwrap(), "done");
         });
+        has_waited
     }
 }
 
@@ -262,6 +272,45 @@ fn only_a_commit_waits_for_the_barrier() {
     assert_eq!(program.result(), "disk I/O error");
     drop(program);
     assert_eq!(rows(&setup.database), 1);
+}
+
+/// Keeps the WAL's last frame as `header` and `page`, and its offset as `at`.
+const LAST_FRAME: &str = "wal = os.open('main.db-wal', os.O_RDWR); at = os.fstat(wal).st_size - 4120; \
+    header = os.pread(wal, 24, at); page = os.pread(wal, 4096, at + 24)";
+
+/// The two orders of SQLite's versions, over what an earlier frame may have left.
+#[test]
+fn a_commit_waits_in_the_second_write_of_its_last_frame() {
+    let setup = fixture();
+    let mut program = Obedient::start(&setup.database);
+    program.run("insert(1)");
+    program.run(LAST_FRAME);
+    let header = "os.pwrite(wal, header, at)";
+    let page = "os.pwrite(wal, page, at + 24)";
+    let nothing = "bytes(24)";
+    let before_a_restart = "header[:8] + b'old salt' + header[16:]";
+    let blank = "header[:8] + bytes(16)";
+    for leftover in [nothing, before_a_restart, blank] {
+        for [first, second] in [[header, page], [page, header]] {
+            program.run(&format!("os.pwrite(wal, {leftover} + b'x' * 4096, at)"));
+            assert!(!program.waits_in(first), "{first} over {leftover}");
+            assert!(program.waits_in(second), "{second} over {leftover}");
+        }
+    }
+}
+
+#[test]
+fn a_commit_without_a_checksum_waits_unless_its_writer_has_given_up() {
+    let setup = fixture();
+    let mut program = Obedient::start(&setup.database);
+    program.run("insert(1)");
+    program.run(LAST_FRAME);
+    let page = "os.pwrite(wal, page, at + 24)";
+    assert!(!program.waits_in("os.pwrite(wal, header[:8] + bytes(16), at)"));
+    assert!(program.waits_in(page));
+    // Another transaction writes a frame, and then a page below that header.
+    assert!(!program.waits_in("os.pwrite(wal, header[:4] + bytes(4) + header[8:], at + 4120)"));
+    assert!(!program.waits_in(page));
 }
 
 #[test]

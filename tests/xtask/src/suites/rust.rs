@@ -159,12 +159,14 @@ pub(crate) fn key_protection(cx: &Context) -> Result {
     test(cx, "--test processes", &["--ignored", "keys::protection"])
 }
 
-/// Replication on the oldest supported SQLite, the system's, and a current one.
+/// Replication on the oldest supported SQLite, the system's, the last that writes a frame's header
+/// before its page, and a current one.
 pub(crate) fn sqlite(cx: &Context) -> Result {
     cx.sh.set_var("SEEDS", cx.args_or(&["0..12"])[0]);
     let oldest = build_sqlite(cx, "3.26.0", "sqlite3@4.0.6")?;
-    let current = build_sqlite(cx, "3.54.1", "better-sqlite3@13.2.0")?;
-    for library in [oldest, "libsqlite3.so.0".into(), current] {
+    let header_first = build_sqlite(cx, "3.54.1", "better-sqlite3@13.2.0")?;
+    let current = build_sqlite(cx, "3.55.0", "better-sqlite3@13.3.0")?;
+    for library in [oldest, "libsqlite3.so.0".into(), header_first, current] {
         println!("with {}", library.display());
         cx.sh.set_var("SQLITE_LIBRARY", library);
         test(cx, "-p quorate-gate --test differential", &[])?;
