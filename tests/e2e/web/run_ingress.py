@@ -377,7 +377,10 @@ def acme_has_a_binding_renewal_information_and_dates(new_site: NewSite) -> None:
     site.deploy("1", http="")
     until("the authority is asked", lambda: front.inquiries, PATIENCE_S)
     first_at = time.monotonic()
-    site.await_primary().kill()
+    primary = site.await_primary()
+    # Pebble tries only one address.
+    site.dns_answer = site.ip(survivor(site, primary))
+    primary.kill()
     until("it is renewed early", lambda: issued(site) == 2, life_s / 2 - 10 - (time.monotonic() - first_at))
     assert front.replaced == front.inquiries[:1], (front.replaced, front.inquiries)
     serial = base64.urlsafe_b64decode(front.replaced[0].split(".")[1] + "==").hex()
