@@ -300,6 +300,26 @@ fn a_commit_waits_in_the_second_write_of_its_last_frame() {
 }
 
 #[test]
+fn an_undeclared_commit_is_reported_in_the_second_write_of_its_last_frame() {
+    let setup = fixture();
+    let mut program = Obedient::start(&setup.database);
+    program.run("insert(1)");
+    program.run(LAST_FRAME);
+    program.run("open('other.db-wal', 'wb').write(open('main.db-wal', 'rb').read())");
+    program.run("wal = os.open('other.db-wal', os.O_RDWR)");
+    let header = "os.pwrite(wal, header, at)";
+    let page = "os.pwrite(wal, page, at + 24)";
+    for [first, second] in [[header, page], [page, header]] {
+        program.run("os.pwrite(wal, header[:8] + b'old salt' + header[16:] + b'x' * 4096, at)");
+        for (write, commits) in [(first, 0), (second, 1)] {
+            program.run(write);
+            let reported = program.flushes.try_iter().filter(|it| matches!(it, Flush::Commit(_)));
+            assert_eq!(reported.count(), commits, "{write}");
+        }
+    }
+}
+
+#[test]
 fn a_commit_without_a_checksum_waits_unless_its_writer_has_given_up() {
     let setup = fixture();
     let mut program = Obedient::start(&setup.database);
