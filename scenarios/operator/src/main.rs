@@ -136,11 +136,14 @@ fn regressions(runner: &Runner, directory: &Path) -> Result<ExitCode, String> {
         .map_err(|error| format!("{}: {error}", directory.display()))?;
     for file in files.flatten().map(|file| file.path()) {
         let plan = campaign::read(&file)?;
-        let outcome = runner.run(&plan);
-        if let Some(failure) = outcome.failure {
-            return Err(format!("{}: {failure}", file.display()));
-        }
-        if runner.run(&plan).transcript != outcome.transcript {
+        let transcript = || {
+            let outcome = runner.run(&plan);
+            match outcome.failure {
+                Some(failure) => Err(format!("{}: {failure}", file.display())),
+                None => Ok(outcome.transcript),
+            }
+        };
+        if transcript()? != transcript()? {
             return Err(format!("{}: two runs differ", file.display()));
         }
         println!("{}: passed", file.display());
