@@ -29,8 +29,13 @@ pub(crate) fn coverage(cx: &Context) -> Result {
     // Profiles can be read only by the compiler's own version of LLVM.
     let llvm = cx.rustc("LLVM version")?;
     let major = llvm.split('.').next().unwrap_or_default();
-    let bin =
-        tools::conda(cx, "coverage", &format!("cargo-llvm-cov llvm-tools={major}"))?.join("bin");
+    let readers = format!("llvm-tools={major}");
+    tools::need(&["micromamba"])?;
+    let probe = cmd!(sh, "micromamba create --dry-run --yes --name probe {readers}");
+    let is_offered =
+        tools::succeeds(probe.args(["--override-channels", "--channel", "conda-forge"]));
+    tools::require(is_offered, &format!("conda-forge does not offer {readers}"))?;
+    let bin = tools::conda(cx, "coverage", &format!("cargo-llvm-cov {readers}"))?.join("bin");
     sh.set_var("LLVM_COV", bin.join("llvm-cov"));
     sh.set_var("LLVM_PROFDATA", bin.join("llvm-profdata"));
     let tool = || cmd!(sh, "{bin}/cargo-llvm-cov llvm-cov");
