@@ -21,6 +21,10 @@ use quorate_scenarios::small::CONFIGURATIONS;
 use quorate_scenarios::{catalogue, origin};
 use quorate_sim_cli::{Code, Command, Failure, Program, print};
 
+// The dependency only selects features.
+#[cfg(feature = "workspace-features")]
+use quorate_features as _;
+
 // A run spends much of its time on small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
