@@ -120,6 +120,8 @@ class Site:
             self.do(node, "service", "register", "db", "--port", node.http.split(":")[1], "--id", node.data.name)
         self.write()
         self.on_all(lambda node: self.do(node, "backup", "create", self.root / f"{node.data.name}.backup"))
+        # Otherwise the first case could damage a file in the two seconds before it has a spare copy.
+        self.on_all(lambda node: self.do(node, "scrub"))
         self.verify()
 
     def deploy(self) -> None:
