@@ -64,7 +64,7 @@ struct Database {
     /// The thread of the last blocked commit, and the WAL's header at that time.
     last_commit: Option<(u32, [u8; HEADER_BYTES])>,
     /// The offset of the frame header that was written last, if it is a commit without a checksum.
-    /// Such a header has no salts either, so nothing else tells it from a leftover.
+    /// Such a header has no salts either, so its contents do not show whether it is stale.
     blank_commit: Option<u64>,
     syncer: Syncer,
 }

@@ -54,7 +54,7 @@ fn last_header(
     Ok(header.completes_commit(wal, page_size, offset)?.then(|| header.0.to_vec()))
 }
 
-/// Returns the page that the call writes, if it may complete a commit. A blank header may be a leftover,
+/// Returns the page that the call writes, if it may complete a commit. A blank header may be stale,
 /// which only makes the host replicate the files once more.
 fn last_page(held: &Held, wal: &File, page_size: u32, offset: u64) -> io::Result<Option<Vec<u8>>> {
     let frame_at = offset.saturating_sub(FRAME_HEADER_BYTES as u64);
