@@ -21,6 +21,8 @@ const FRAME: usize = 24;
 const MAGIC: u32 = 0x377f_0682;
 /// The checksum of a blank frame.
 const BLANK: [u32; 2] = [0; 2];
+/// The salts with which the commit gate hides a blank commit frame until it has seen its page.
+const WITHHELD: u64 = u64::from_be_bytes(*b"withheld");
 /// Maximum number of restarts by which the index can be ahead of the WAL's header. It exceeds one
 /// only if writers die while restarting the WAL.
 const RESTARTS: u32 = 16;
@@ -211,7 +213,9 @@ pub(crate) fn walk(
         let (page, size, salts) = (word(header, 0), word(header, 4), log_of(&header[8..]));
         let sums = [word(header, 16), word(header, 20)];
         let is_blank = sums == BLANK;
-        let is_unmarked = is_blank && salts == 0;
+        let is_committed = position.frame < evidence.committed;
+        // The gate does not see the page of a frame that SQLite splits at a sector's end.
+        let is_unmarked = is_blank && (salts == 0 || is_committed && salts == WITHHELD);
         if page == 0 || !is_unmarked && salts != position.log {
             break;
         }
@@ -222,7 +226,6 @@ pub(crate) fn walk(
         };
         let digest = chain(position.digest);
         let follows = |seed| sums == if seed == position.digest { digest } else { chain(seed) };
-        let is_committed = position.frame < evidence.committed;
         let is_accepted = if is_blank {
             is_committed
                 || match evidence.pending {

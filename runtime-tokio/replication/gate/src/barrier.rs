@@ -32,8 +32,8 @@ impl std::fmt::Debug for Barrier {
 pub(crate) enum Step {
     /// It lets the call proceed. Such a call needs no barrier.
     Pass,
-    /// It completes a commit to the database with this index.
-    Write { at: usize, wal: Arc<File>, data: Vec<u8>, offset: u64 },
+    /// It completes a commit to the database with this index, and releases its frame if that is withheld.
+    Write { at: usize, wal: Arc<File>, data: Vec<u8>, offset: u64, withheld: Option<u64> },
     /// It reports an fsync that may complete a commit to these databases.
     Fsync(Range<usize>, Option<Flush>),
 }

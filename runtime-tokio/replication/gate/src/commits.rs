@@ -16,6 +16,10 @@
 //!
 //! With these fsyncs, the local files survive a power failure as with `synchronous=FULL`. They must:
 //! the node counts as a replica that has every acknowledged commit.
+//!
+//! A frame without a checksum does not show whether it is complete, or to which transaction it belongs.
+//! So the gate withholds such a commit frame until it has written its page, and erases it if
+//! another transaction begins in its place.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -63,8 +67,7 @@ struct Database {
     wal: Option<Opened>,
     /// The thread of the last blocked commit, and the WAL's header at that time.
     last_commit: Option<(u32, [u8; HEADER_BYTES])>,
-    /// The offset of the frame header that was written last, if it is a commit without a checksum.
-    /// Such a header has no salts either, so its contents do not show whether it is stale.
+    /// The offset of the last commit frame that was written without a checksum.
     blank_commit: Option<u64>,
     syncer: Syncer,
 }
@@ -113,13 +116,26 @@ impl Database {
         Ok(true)
     }
 
-    /// Returns whether writing the page of the frame at `offset` completes a commit.
-    fn awaits_page(&self, wal: &File, offset: u64) -> io::Result<bool> {
-        match FrameHeader::read(wal, self.page_size, offset)?.filter(FrameHeader::is_commit) {
-            Some(header) if header.is_blank() => Ok(self.blank_commit == Some(offset)),
-            Some(header) => header.is_current(wal),
-            None => Ok(false),
+    /// Returns whether writing the page below `header`, which is at `offset`, completes a commit.
+    fn awaits_page(&self, wal: &File, header: FrameHeader, offset: u64) -> io::Result<bool> {
+        if header.is_blank_commit() {
+            return Ok(self.blank_commit == Some(offset));
         }
+        Ok(header.is_commit() && header.is_current(wal)?)
+    }
+
+    /// Erases a blank commit frame after `offset`, where `held` is about to write a page. That write
+    /// belongs to a later transaction, whose frames would otherwise seem to end in the commit.
+    fn erase_abandoned_commit(&mut self, held: &Held, wal: &File, offset: u64) -> io::Result<()> {
+        let Some(later) = self.blank_commit.filter(|later| *later > offset) else { return Ok(()) };
+        if FrameHeader::read(wal, self.page_size, later)?.is_some_and(|it| it.is_blank_commit()) {
+            // If the WAL has restarted, its old frames must stay whole until the new header is durable.
+            wal.sync_data()?;
+            held.check_is_blocked()?;
+            wal.write_all_at(&FrameHeader::default().0, later)?;
+        }
+        self.blank_commit = None;
+        Ok(())
     }
 
     /// Returns whether an fsync of the WAL by `thread` has nothing to do, because it follows a
@@ -134,8 +150,8 @@ impl Database {
 enum Verdict {
     /// It proceeds.
     Pass,
-    /// It succeeds without being executed.
-    Skip,
+    /// It returns this value without being executed.
+    Skip(usize),
     /// It waits for the host to save this database's commits, and for this file to be fsynced.
     Hold(usize, Arc<File>),
     /// It is an fsync, and waits for the host to save the commits of these databases, and other files.
@@ -267,7 +283,7 @@ impl CommitGate {
         match verdict {
             Err(error) => held.fail(&error),
             Ok(Verdict::Pass) => held.go_on(),
-            Ok(Verdict::Skip) => held.succeed(),
+            Ok(Verdict::Skip(result)) => held.succeed(result),
             Ok(Verdict::Hold(at, file)) => {
                 let approval = Approval::new(held);
                 self.databases[at].syncer.sync(&file, approval.another());
@@ -303,11 +319,12 @@ impl CommitGate {
         match step {
             Step::Pass => Ok(Verdict::Pass),
             Step::Fsync(databases, flush) => Ok(Verdict::HoldFsync(databases, flush)),
-            Step::Write { at, wal, data, offset } => {
+            Step::Write { at, wal, data, offset, withheld } => {
                 // A blocked writer still has the WAL's lock. If it is killed right after this check,
                 // the next writer's frames wait for this thread, so ours cannot overwrite them.
                 held.check_is_blocked()?;
                 wal.write_all_at(&data, offset)?;
+                withheld.map(|frame_at| wal::release(&wal, frame_at)).transpose()?;
                 let header = wal::read(&wal, 0)?;
                 self.databases[at].last_commit = header.map(|header| (held.thread(), header));
                 Ok(Verdict::Hold(at, wal))
@@ -370,7 +387,9 @@ impl CommitGate {
     fn on_fsync(&mut self, held: &Held) -> Verdict {
         let found = held.file().and_then(|file| Ok((self.find_wal(&file)?, file)));
         match found {
-            Ok((Some((at, _)), _)) if self.databases[at].is_synced(held.thread()) => Verdict::Skip,
+            Ok((Some((at, _)), _)) if self.databases[at].is_synced(held.thread()) => {
+                Verdict::Skip(0)
+            }
             Ok((Some((at, _)), _)) => Verdict::HoldFsync(at..at + 1, None),
             Ok((None, file)) if file.nlink() > 0 => {
                 Verdict::HoldFsync(0..0, Some(held.flush_of(&file)))
@@ -393,11 +412,10 @@ impl CommitGate {
 
     fn on_frame_header(&mut self, held: &Held) -> io::Result<Verdict> {
         let mut header = FrameHeader::default();
-        let follows_blank = self.databases.iter().any(|it| it.blank_commit.is_some());
         match held.read_data(&mut header.0) {
             // SQLite's buffer is on its stack. The kernel decides about other memory.
             Err(error) if error.raw_os_error() == Some(libc::EFAULT) => return Ok(Verdict::Pass),
-            Ok(()) if !header.is_commit() && !follows_blank => return Ok(Verdict::Pass),
+            Ok(()) if !header.is_commit() => return Ok(Verdict::Pass),
             read => read?,
         }
         let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
@@ -410,11 +428,18 @@ impl CommitGate {
         };
         let offset = held.offset()?;
         let database = &mut self.databases[at];
-        database.blank_commit = (header.is_commit() && header.is_blank()).then_some(offset);
+        if header.is_blank() && wal::is_frame_start(database.page_size, offset) {
+            held.check_is_blocked()?;
+            header.withhold(&wal, offset)?;
+            database.blank_commit = Some(offset);
+            // After a `write` the file's position should have advanced, but SQLite seeks before each.
+            return Ok(Verdict::Skip(FRAME_HEADER_BYTES));
+        }
         if !header.completes_commit(&wal, database.page_size, offset)? {
             return Ok(Verdict::Pass);
         }
-        Ok(Verdict::Wait(None, Step::Write { at, wal, data: header.0.to_vec(), offset }))
+        let data = header.0.to_vec();
+        Ok(Verdict::Wait(None, Step::Write { at, wal, data, offset, withheld: None }))
     }
 
     fn on_page(&mut self, held: &Held, length: usize) -> io::Result<Verdict> {
@@ -422,17 +447,20 @@ impl CommitGate {
         let Some((at, wal)) = self.find_wal(&file)? else {
             return self.on_other_file(held, &file, length);
         };
-        let database = &self.databases[at];
+        let database = &mut self.databases[at];
         let offset = held.offset()?;
+        database.erase_abandoned_commit(held, &wal, offset)?;
         let is_first = offset == (HEADER_BYTES + FRAME_HEADER_BYTES) as u64;
         let unsynced = is_first.then(|| Arc::clone(&wal));
         let frame_at = offset.saturating_sub(FRAME_HEADER_BYTES as u64);
-        if length != database.page_size as usize || !database.awaits_page(&wal, frame_at)? {
+        let header = FrameHeader::read(&wal, database.page_size, frame_at)?.unwrap_or_default();
+        if length != database.page_size as usize || !database.awaits_page(&wal, header, frame_at)? {
             return Ok(if is_first { Verdict::Wait(unsynced, Step::Pass) } else { Verdict::Pass });
         }
         let mut data = vec![0; length];
         held.read_data(&mut data)?;
-        Ok(Verdict::Wait(unsynced, Step::Write { at, wal, data, offset }))
+        let withheld = header.is_withheld().then_some(frame_at);
+        Ok(Verdict::Wait(unsynced, Step::Write { at, wal, data, offset, withheld }))
     }
 
     /// Only a program with replicated directories has a barrier.

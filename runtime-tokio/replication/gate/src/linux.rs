@@ -192,21 +192,21 @@ impl Held {
 
     /// Lets the fsync proceed.
     pub fn go_on(mut self) {
-        self.answer(0, CONTINUE);
+        self.answer(0, 0, CONTINUE);
     }
 
     /// Makes the fsync fail with `EIO`, like a disk failure.
     pub fn refuse(self) {}
 
-    /// Makes the call return zero without executing it.
-    pub(crate) fn succeed(mut self) {
-        self.answer(0, 0);
+    /// Makes the call return `result` without executing it.
+    pub(crate) fn succeed(mut self, result: usize) {
+        self.answer(result as i64, 0, 0);
     }
 
     /// Makes the call fail. A full disk is reported as such, and anything else as a disk failure.
     pub(crate) fn fail(mut self, error: &io::Error) {
         if let Some(code @ (libc::ENOSPC | libc::EDQUOT)) = error.raw_os_error() {
-            self.answer(-code, 0);
+            self.answer(0, -code, 0);
         }
     }
 
@@ -347,8 +347,8 @@ impl Held {
         Ok(Errno::result(checked).map(drop)?)
     }
 
-    fn answer(&mut self, error: c_int, flags: u32) {
-        let sent = send(&self.listener, seccomp_notif_resp { id: self.id, val: 0, error, flags });
+    fn answer(&mut self, val: i64, error: c_int, flags: u32) {
+        let sent = send(&self.listener, seccomp_notif_resp { id: self.id, val, error, flags });
         // A process that has exited needs no response. After any other failure, `drop` fails the
         // fsync so that it does not block forever.
         self.is_answered = matches!(sent, Ok(()) | Err(Errno::ENOENT));
@@ -358,7 +358,7 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.answer(-libc::EIO, 0);
+            self.answer(0, -libc::EIO, 0);
         }
     }
 }

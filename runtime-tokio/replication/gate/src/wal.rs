@@ -12,6 +12,9 @@ pub(crate) const HEADER_BYTES: usize = 32;
 pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 /// The checksum of a frame for which SQLite has not computed one.
 const BLANK: [u8; 8] = [0; 8];
+/// The salts of a blank commit frame whose page may be missing. A capture stops at them, and SQLite
+/// reads salts only in a recovery, which drops blank frames anyway.
+const WITHHELD: [u8; 8] = *b"withheld";
 
 /// The page number, the database's size if the frame ends a commit, the salts, and the checksum.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +35,20 @@ impl FrameHeader {
 
     pub(crate) fn is_blank(&self) -> bool {
         self.0[16..] == BLANK
+    }
+
+    pub(crate) fn is_blank_commit(&self) -> bool {
+        self.is_commit() && self.is_blank()
+    }
+
+    /// Writes this header at `offset`, so that no capture accepts the frame before [`release`].
+    pub(crate) fn withhold(mut self, wal: &File, offset: u64) -> io::Result<()> {
+        self.0[8..16].copy_from_slice(&WITHHELD);
+        wal.write_all_at(&self.0, offset)
+    }
+
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.0[8..16] == WITHHELD
     }
 
     /// Returns whether this header was written since the WAL's last restart, which changes the salts.
@@ -65,7 +82,12 @@ impl FrameHeader {
     }
 }
 
-fn is_frame_start(page_size: u32, offset: u64) -> bool {
+/// Gives the withheld frame at `offset` the salts that SQLite wrote.
+pub(crate) fn release(wal: &File, offset: u64) -> io::Result<()> {
+    wal.write_all_at(&[0; 8], offset + 8)
+}
+
+pub(crate) fn is_frame_start(page_size: u32, offset: u64) -> bool {
     let frame = FRAME_HEADER_BYTES as u64 + u64::from(page_size);
     offset.checked_sub(HEADER_BYTES as u64).is_some_and(|at| at % frame == 0)
 }

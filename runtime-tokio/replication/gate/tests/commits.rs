@@ -319,18 +319,51 @@ fn an_undeclared_commit_is_reported_in_the_second_write_of_its_last_frame() {
     }
 }
 
-#[test]
-fn a_commit_without_a_checksum_waits_unless_its_writer_has_given_up() {
-    let setup = fixture();
+/// Starts a program that has the write lock, with helpers that write the `n`th frame after the last
+/// commit. Its headers have no checksum, as in a transaction that has overwritten its own frames.
+fn in_a_transaction(setup: &Fixture) -> (Obedient, Capture) {
     let mut program = Obedient::start(&setup.database);
     program.run("insert(1)");
     program.run(LAST_FRAME);
-    let page = "os.pwrite(wal, page, at + 24)";
-    assert!(!program.waits_in("os.pwrite(wal, header[:8] + bytes(16), at)"));
-    assert!(program.waits_in(page));
-    // Another transaction writes a frame, and then a page below that header.
-    assert!(!program.waits_in("os.pwrite(wal, header[:4] + bytes(4) + header[8:], at + 4120)"));
-    assert!(!program.waits_in(page));
+    let capture = Capture::open(&setup.database, &setup.folder).unwrap();
+    for line in [
+        "db = sqlite3.connect('main.db', check_same_thread=False); db.execute('BEGIN IMMEDIATE')",
+        "def put_header(n, is_commit): \
+         assert os.pwrite(wal, header[:8 if is_commit else 4].ljust(24, b'\\0'), at + 4120 * n) == 24",
+        "def put_page(n, byte): os.pwrite(wal, byte * 4096, at + 4120 * n + 24)",
+    ] {
+        program.run(line);
+    }
+    (program, capture)
+}
+
+/// A capture may run at any time, for example because a checkpoint is blocked.
+#[test]
+fn a_commit_without_a_checksum_is_not_captured_before_its_page() {
+    let setup = fixture();
+    let (mut program, mut capture) = in_a_transaction(&setup);
+    assert!(!program.waits_in("put_page(1, b'x'); put_header(1, True)"));
+    assert!(capture.poll(Reach::Written).unwrap().is_none(), "a stale page was captured");
+    assert!(program.waits_in("put_page(1, b'y')"));
+    assert!(capture.poll(Reach::Written).unwrap().is_some());
+}
+
+#[test]
+fn an_abandoned_commit_without_a_checksum_does_not_end_the_next_transaction() {
+    let header_first = "put_header(2, True); put_page(2, b'x')";
+    let page_first = "put_page(2, b'x'); put_header(2, True)";
+    for last_frame in [header_first, page_first] {
+        let setup = fixture();
+        let (mut program, mut capture) = in_a_transaction(&setup);
+        program.run("put_header(1, False); put_page(1, b'x')");
+        program.run(last_frame);
+        // The writer dies, and the next one spills pages over its frames.
+        for spill in ["put_page(1, b'y'); put_header(1, False)", "put_page(2, b'y')"] {
+            assert!(!program.waits_in(spill), "{spill} after {last_frame}");
+            let is_captured = capture.poll(Reach::Written).unwrap().is_some();
+            assert!(!is_captured, "{spill} after {last_frame} was captured as a commit");
+        }
+    }
 }
 
 #[test]
