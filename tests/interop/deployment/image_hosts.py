@@ -2,7 +2,12 @@
 
 import io
 import os
+import socket
+import socketserver
 import tarfile
+import threading
+import time
+from contextlib import suppress
 from pathlib import Path
 
 from quorate_harness import Node, Process, accepts_connections, free_address, free_port, require, run, until
@@ -105,6 +110,44 @@ class Engine(Process):
         """Returns the IDs of all images."""
         listed = self.run("images", "--all", "--quiet", "--no-trunc").split()
         return {it.removeprefix("sha256:") for it in listed}
+
+
+class SlowExport(socketserver.ThreadingUnixStreamServer):
+    """A proxy that makes an engine act like podman with a large image: it finds no image during the first export."""
+
+    EXPORT_S = 20
+    # Lookups take turns, so one node's export begins during another's lookup.
+    LOOKUP_S = 0.3
+    daemon_threads = True
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine.url.removeprefix("unix://")
+        self._turn = threading.Lock()
+        self.busy_until = 0.0
+        self.url = f"{engine.url}-slow"
+        super().__init__(f"{self._engine}-slow", socketserver.BaseRequestHandler)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, request, client_address) -> None:
+        line = request.recv(4096, socket.MSG_PEEK).partition(b"\r")[0]
+        if b"/get " in line:
+            self.busy_until = self.busy_until or time.monotonic() + self.EXPORT_S
+        elif b"/images/" in line:
+            with self._turn:
+                time.sleep(self.LOOKUP_S)
+        if b"/images/" in line:
+            time.sleep(max(0, self.busy_until - time.monotonic()))
+        with socket.socket(socket.AF_UNIX) as engine:
+            engine.connect(self._engine)
+            threading.Thread(target=self._pipe, args=(request, engine), daemon=True).start()
+            self._pipe(engine, request)
+
+    @staticmethod
+    def _pipe(source: socket.socket, sink: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
 
 
 class Host(Node):

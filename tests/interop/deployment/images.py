@@ -14,7 +14,7 @@ import time
 import unittest
 from pathlib import Path
 
-from image_hosts import Engine, Host, Registry
+from image_hosts import Engine, Host, Registry, SlowExport
 from quorate_harness import CommandError, form_cluster, run, until
 
 ISOLATED = "QUORATE_IMAGES_DIRECTORY"
@@ -219,6 +219,18 @@ class Docker(unittest.TestCase):
 
 class Podman(Docker):
     kinds = ("podman", "podman", "podman")
+
+    def test_a_node_waits_while_the_image_is_exported_for_another(self) -> None:
+        a, _, _ = self.cluster()
+        a.stop()
+        slow = self.enterContext(SlowExport(a.engine))
+        a.env["DOCKER_HOST"] = slow.url
+        a.start()
+        a.retry("reg", "put", "restarted", "yes")
+        image = a.engine.build("shop", "1")
+        self.assertIn("exit 0", a.apply("shop"))
+        self.assertTrue(slow.busy_until, "nothing was exported")
+        self.assertEqual([it.engine.ids() for it in self.hosts], [{image}] * 3)
 
 
 class Mixed(Docker):

@@ -13,7 +13,7 @@ use quorate_core::apps::image::{is_pinned, own_tag, reference, repository, short
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use serde_json::{Value as Json, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tz::UtcDateTime;
 
 use super::engine::{Engine, EngineError, EngineResponse};
@@ -21,8 +21,11 @@ pub(crate) use super::engine::{Upload, Uploader};
 
 /// Time without a report of progress after which a pull is given up.
 const PULL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for looking up an image.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for looking up or tagging an image, while the engine answers pings.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout for a ping, and the pause before each.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for deleting an image.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum length of one report of progress, in bytes.
@@ -161,7 +164,24 @@ async fn look_up(name: String) -> Result<Option<Image>, ImageError> {
         let document = succeeded(response).await?.json().await?;
         Ok(Some(Image { name, document }))
     };
-    timeout(LOOKUP_TIMEOUT, look_up).await?
+    while_responsive(look_up).await
+}
+
+/// Waits for a request that is usually quick. Podman blocks it while it exports or unpacks any
+/// image, so only a ping tells a busy engine from one that hangs.
+async fn while_responsive<T>(
+    work: impl Future<Output = Result<T, ImageError>>,
+) -> Result<T, ImageError> {
+    let pings = async {
+        loop {
+            sleep(PING_PAUSE).await;
+            timeout(PING_TIMEOUT, request(Method::GET, "/_ping")).await??;
+        }
+    };
+    tokio::select! {
+        done = timeout(LOOKUP_TIMEOUT, work) => done?,
+        failed = pings => failed,
+    }
 }
 
 async fn request(method: Method, path: &str) -> Result<EngineResponse, ImageError> {
@@ -181,7 +201,7 @@ pub(crate) async fn tag(image: &Image, name: &str) -> Result<(), ImageError> {
     let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
     let path = format!("/images/{}/tag?repo={repository}&tag={tag}", image.name);
     let tag = async { succeeded(request(Method::POST, &path).await?).await.map(drop) };
-    timeout(LOOKUP_TIMEOUT, tag).await?
+    while_responsive(tag).await
 }
 
 /// Removes a name, and with the last one the image. The engine refuses that while a container uses it.

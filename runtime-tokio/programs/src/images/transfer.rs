@@ -29,7 +29,7 @@ use super::Images;
 use crate::backend::images::{self as engine, Image, ImageError, Upload, Uploader};
 
 const ROOM: &str = "app-images";
-/// Timeout for a request to arrive, and for its answer.
+/// Timeout for a request to arrive.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Time without progress after which a transfer is given up. An engine is silent while it writes or
 /// unpacks a whole archive.
@@ -165,12 +165,14 @@ impl Images {
         wants_archive: bool,
     ) -> Result<(Answer, Stream), TransferError> {
         let request = Request { image: image.to_owned(), machine: ARCH.to_owned(), wants_archive };
-        let exchange = async {
+        let send = async {
             let mut stream = peers::open(&self.node, &self.streams, peer, ROOM).await?;
             write_messages(&mut stream, &[request]).await?;
-            Ok((read_message(&mut stream, MAX_MESSAGE_BYTES).await?, stream))
+            Ok::<_, TransferError>(stream)
         };
-        timeout(TIMEOUT, exchange).await?
+        let mut stream = timeout(TIMEOUT, send).await??;
+        let answer = timeout(STALL_TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await??;
+        Ok((answer, stream))
     }
 
     async fn copy_from(&self, peer: NodeId, image: &str) -> Result<Image, TransferError> {
