@@ -1,5 +1,6 @@
 //! Length-prefixed framing of messages on a stream between nodes.
 
+use std::convert::Infallible;
 use std::io;
 
 use postcard::{DeserializerError, UnexpectedEnd};
@@ -68,7 +69,7 @@ pub async fn read_with_trailer<T: DeserializeOwned, U: DeserializeOwned>(
 
 pub fn decode<T: DeserializeOwned, U: DeserializeOwned>(
     frame: &[u8],
-) -> Result<(T, Option<U>), DeserializerError<UnexpectedEnd, !>> {
+) -> Result<(T, Option<U>), DeserializerError<UnexpectedEnd, Infallible>> {
     let (message, rest) = postcard::take_from_bytes(frame)?;
     Ok((message, (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?))
 }

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use serde_json::Value as Json;
 
 use crate::process::conditions::cluster_of;
-use crate::process::{TestNode, asked, heeding, packages, quorate};
+use crate::process::{TestNode, heeding, packages, quorate};
 
 /// C source of a preload library that advances the real-time clock by `AHEAD` seconds.
 #[cfg(target_os = "linux")]
@@ -44,7 +44,7 @@ fn doctor_fails_if_the_node_has_died() {
 fn one_write_under_a_wrong_date_is_explained() {
     use std::process::Command;
 
-    use crate::process::Done;
+    use crate::process::{Done, asked};
 
     let node = TestNode::new();
     let (source, library) = (node.data.with_extension("c"), node.data.with_extension("so"));

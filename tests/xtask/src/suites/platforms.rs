@@ -21,6 +21,12 @@ const PORTABLE: [&str; 4] =
 /// The dev profile optimises these packages, which would include their build scripts.
 const OPTIMISED: &str =
     "blake3 crc32fast curve25519-dalek num-traits serde serde_core serde_json zmij";
+/// The newest Rust of conda-forge. It is older than the workspace's, so it needs `BACKPORT`.
+const CONDA_RUST: &str = "1.96";
+/// Enables the library features that have become stable since, and excuses the older clippy for
+/// what it does not find.
+const BACKPORT: &str = "-Zcrate-attr=feature(result_option_map_or_default) \
+                        -A unused_features -A unfulfilled_lint_expectations";
 
 /// Fails if any dependency of `core` links `std`. The planted bugs need it, so they are left out.
 pub(crate) fn no_std(cx: &Context) -> Result {
@@ -41,9 +47,11 @@ pub(crate) fn check(cx: &Context) -> Result {
     let toolchain = Toolchain::with(cx, &targets)?;
     // Nothing is linked, so the C code of dependencies need not be compiled.
     cx.sh.set_var("TARGET_CC", "true");
+    cx.sh.set_var("TARGET_CXX", "true");
     cx.sh.set_var("TARGET_AR", "true");
-    cx.sh.set_var("RUSTFLAGS", "--cfg planted -D warnings");
-    cx.sh.set_var("RUSTDOCFLAGS", "-D warnings");
+    let backport = toolchain.conda.as_ref().map_or_default(|_| BACKPORT);
+    cx.sh.set_var("RUSTFLAGS", format!("--cfg planted -D warnings {backport}"));
+    cx.sh.set_var("RUSTDOCFLAGS", format!("-D warnings {backport}"));
     cx.sh.set_var("CARGO_TARGET_DIR", cx.target.join("platforms"));
     for (name, target) in names.into_iter().zip(targets) {
         match name {
@@ -77,7 +85,8 @@ impl<'a> Toolchain<'a> {
             return Ok(Toolchain { cx, conda: None });
         }
         let packages = format!("rust rust-src rust-std-{MACOS} rust-std-{WINDOWS} rust-std-{WASM}");
-        let packages: Vec<_> = packages.split(' ').map(|name| format!("{name}=1.96")).collect();
+        let packages: Vec<_> =
+            packages.split(' ').map(|name| format!("{name}={CONDA_RUST}")).collect();
         // Not through `PATH`: the prefix also has a C compiler, which must not replace the system's.
         let bin = tools::conda(cx, "rust", &packages.join(" "))?.join("bin");
         cx.sh.set_var("RUSTC", bin.join("rustc"));
@@ -97,6 +106,7 @@ impl<'a> Toolchain<'a> {
         let level = |name| format!("--config=profile.dev.package.{name}.opt-level=0");
         let levels = OPTIMISED.split(' ').map(level);
         cmd!(self.cx.sh, "{cargo} {command} --keep-going --target {target} {levels...}")
+            .args(self.conda.as_ref().map(|_| "--ignore-rust-version"))
     }
 
     /// Checks the workspace with its tests. For arm64, that includes clippy and rustdoc.
