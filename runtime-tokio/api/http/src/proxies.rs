@@ -135,22 +135,27 @@ pub(super) fn is_relayed(process: Process, request: &Parts, port: u16) -> bool {
 pub(super) fn process_of(inode: u64, user: u32, port: u16) -> Process {
     let socket = format!("socket:[{inode}]");
     let mut hidden = Vec::new();
-    let holder = recent_holder(&socket).or_else(|| {
+    // A child has its parent's sockets until it executes another program, or exits. So a name counts
+    // only if the process still has the socket after the name was read.
+    let classified = |(pid, descriptor)| {
+        let process = classify(pid);
+        holds(pid, descriptor, &socket).then_some((pid, descriptor, process))
+    };
+    let holder = recent_holder(&socket).and_then(classified).or_else(|| {
         processes().into_iter().find_map(|pid| match descriptor_in(pid, &socket) {
-            Ok(descriptor) => Some((pid, descriptor?)),
+            Ok(descriptor) => classified((pid, descriptor?)),
             Err(_) => {
                 hidden.push(pid);
                 None
             }
         })
     });
-    if let Some((pid, descriptor)) = holder {
+    if let Some((pid, descriptor, process)) = holder {
         let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
         recent.retain(|(other, _)| *other != pid);
         recent.push_front((pid, descriptor));
         recent.truncate(MAX_RECENT);
-        drop(recent);
-        return classify(pid);
+        return process;
     }
     // The node's user can inspect its own ordinary processes, so a hidden relay of that user is the
     // likely holder. All of root's processes are hidden, and some relay nearly always runs as root,
@@ -167,12 +172,14 @@ pub(super) fn process_of(inode: u64, user: u32, port: u16) -> Process {
 fn recent_holder(socket: &str) -> Option<(u32, u32)> {
     let recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner).clone();
     recent.into_iter().find_map(|(pid, last)| {
-        let is_it = |descriptor: &u32| {
-            let target = fs::read_link(format!("/proc/{pid}/fd/{descriptor}"));
-            target.is_ok_and(|target| target == Path::new(socket))
-        };
+        let is_it = |descriptor: &u32| holds(pid, *descriptor, socket);
         (last..=last + NEARBY_DESCRIPTORS).find(is_it).map(|descriptor| (pid, descriptor))
     })
+}
+
+fn holds(pid: u32, descriptor: u32, socket: &str) -> bool {
+    let target = fs::read_link(format!("/proc/{pid}/fd/{descriptor}"));
+    target.is_ok_and(|target| target == Path::new(socket))
 }
 
 /// Returns all visible processes, newest first, because a client such as curl has only just
@@ -280,6 +287,27 @@ mod tests {
             assert_eq!(relay_named(client), None, "{client}");
         }
         assert!(is_stdio("-") && is_stdio("STDIO,raw") && !is_stdio("-d"));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_client_that_starts_a_relay_is_not_taken_for_it() {
+        use std::os::fd::AsRawFd;
+        use std::os::unix::fs::{MetadataExt, symlink};
+
+        let directory = tempfile::tempdir().unwrap();
+        let relay = directory.path().join("ssh");
+        symlink("/bin/sh", &relay).unwrap();
+        let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = fs::metadata(format!("/proc/self/fd/{}", client.as_raw_fd())).unwrap();
+        let start = || std::process::Command::new(&relay).args(["-c", ""]).status().unwrap();
+        std::thread::scope(|scope| {
+            let children = scope.spawn(|| assert!((0..2_000).all(|_| start().success())));
+            while !children.is_finished() {
+                RECENT.lock().unwrap().clear();
+                assert_eq!(process_of(socket.ino(), socket.uid(), 4480), Process::Client);
+            }
+        });
     }
 
     #[test]
