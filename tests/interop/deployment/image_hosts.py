@@ -9,6 +9,7 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from quorate_harness import Node, Process, accepts_connections, free_address, free_port, require, run, until
 from quorate_harness.process import attempt
@@ -128,7 +129,7 @@ class SlowExport(socketserver.ThreadingUnixStreamServer):
         super().__init__(f"{self._engine}-slow", socketserver.BaseRequestHandler)
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
-    def finish_request(self, request, client_address) -> None:
+    def finish_request(self, request: Any, client_address: Any) -> None:
         line = request.recv(4096, socket.MSG_PEEK).partition(b"\r")[0]
         if b"/get " in line:
             self.busy_until = self.busy_until or time.monotonic() + self.EXPORT_S

@@ -224,7 +224,7 @@ class Podman(Docker):
         a, _, _ = self.cluster()
         a.stop()
         slow = self.enterContext(SlowExport(a.engine))
-        a.env["DOCKER_HOST"] = slow.url
+        a.env = {**(a.env or {}), "DOCKER_HOST": slow.url}
         a.start()
         a.retry("reg", "put", "restarted", "yes")
         image = a.engine.build("shop", "1")
