@@ -90,8 +90,19 @@ pub(crate) fn pip(
 
 /// Installs from npm, and returns `node_modules`.
 pub(crate) fn npm(cx: &Context, name: impl AsRef<Path>, packages: &str) -> Result<PathBuf> {
-    let folder = once(name, packages, |prefix| {
+    npm_with(cx, name, "{}", packages)
+}
+
+/// Like `npm`, and starts from this `package.json`.
+pub(crate) fn npm_with(
+    cx: &Context,
+    name: impl AsRef<Path>,
+    manifest: &str,
+    packages: &str,
+) -> Result<PathBuf> {
+    let folder = once(name, &format!("{manifest} {packages}"), |prefix| {
         need(&["npm"])?;
+        cx.sh.write_file(prefix.join("package.json"), manifest)?;
         let install = cmd!(cx.sh, "npm install --loglevel error --no-audit --prefix {prefix}");
         installer(install.args(packages.split_whitespace()))
     })?;
@@ -127,7 +138,8 @@ pub(crate) fn etcd(cx: &Context, all: bool) -> Result<String> {
     let out = root().join("target/etcd");
     let version = cmd!(cx.sh, "etcd --version").ignore_stderr().read().unwrap_or_default();
     if !version.contains(" 3.5.") && !out.join("server/usr/bin/etcdctl").exists() {
-        once(out.join("server"), "etcd of Debian 13", |server| unpack_etcd(cx, server))?;
+        require(has("apt-get"), "etcd 3.5 is missing: install it and etcdctl")?;
+        unpack_debian(cx, out.join("server"), "trixie", "download etcd-server etcd-client")?;
     }
     let mut servers = cx.sh.read_dir("/usr/lib/postgresql").unwrap_or_default();
     servers.retain(|server| server.join("bin/postgres").exists());
@@ -156,28 +168,65 @@ pub(crate) fn etcd(cx: &Context, all: bool) -> Result<String> {
     ))
 }
 
-/// Uses package lists of its own, so that the system's apt is not changed.
-fn unpack_etcd(cx: &Context, server: &Path) -> Result {
-    const SOURCE: &str = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \
-                          http://deb.debian.org/debian trixie main\n";
-    require(has("apt-get"), "etcd 3.5 is missing: install it and etcdctl")?;
+/// Returns a directory with `llvm-cov` and `llvm-profdata` of the compiler's own version of LLVM,
+/// because no other can read its profiles.
+pub(crate) fn llvm(cx: &Context) -> Result<PathBuf> {
     let sh = &cx.sh;
-    let apt = sh.create_dir(server.join("apt"))?;
-    let _inside = sh.push_dir(&apt);
-    sh.create_dir("lists/partial")?;
-    sh.create_dir("cache/archives/partial")?;
-    sh.write_file("sources.list", SOURCE)?;
-    let apt_get = || {
-        cmd!(
-            sh,
-            "apt-get -qq -o Dir::Etc::sourcelist={apt}/sources.list -o Dir::Etc::sourceparts=-
-                  -o Dir::State::lists={apt}/lists -o Dir::Cache={apt}/cache"
-        )
-    };
-    installer(apt_get().arg("update"))?;
-    installer(apt_get().args(["download", "etcd-server", "etcd-client"]))?;
-    for package in cx.files(".", "deb")? {
-        installer(cmd!(sh, "dpkg-deb -x {package} {server}"))?;
+    let libraries = cmd!(sh, "rustc --print target-libdir").read()?;
+    let component = Path::new(&libraries).with_file_name("bin");
+    if component.join("llvm-cov").exists() {
+        return Ok(component);
     }
-    Ok(())
+    require(has("apt-get"), "LLVM's tools are missing: rustup component add llvm-tools")?;
+    let version = cx.rustc("LLVM version")?;
+    let package = format!("llvm-{}", version.split('.').next().unwrap_or_default());
+    let request = format!("install --download-only --no-install-recommends {package}");
+    let folder = unpack_debian(cx, "llvm", "unstable", &request)?;
+    // The programs may need a newer C library than the system's, so they run with their own.
+    let script = format!(
+        r#"#!/bin/sh
+usr=$(dirname "$0")/usr
+libraries=$(echo "$usr"/lib/*-linux-gnu)
+exec "$libraries"/ld-linux-*.so.* --library-path "$libraries" "$usr/lib/{package}/bin/$(basename "$0")" "$@"
+"#
+    );
+    for name in ["llvm-cov", "llvm-profdata"] {
+        sh.write_file(folder.join(name), &script)?;
+        cmd!(sh, "chmod +x {folder}/{name}").run()?;
+    }
+    Ok(folder)
+}
+
+/// Unpacks the packages that `apt-get REQUEST` downloads from a release of Debian. It uses lists of
+/// its own, so that the system's apt is not changed.
+fn unpack_debian(
+    cx: &Context,
+    name: impl AsRef<Path>,
+    release: &str,
+    request: &str,
+) -> Result<PathBuf> {
+    const SOURCE: &str = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \
+                          http://deb.debian.org/debian";
+    let sh = &cx.sh;
+    once(name, &format!("{release} {request}"), |folder| {
+        let apt = sh.create_dir(folder.join("apt"))?;
+        let _inside = sh.push_dir(&apt);
+        sh.create_dir("lists/partial")?;
+        sh.write_file("status", "")?;
+        sh.write_file("sources.list", format!("{SOURCE} {release} main\n"))?;
+        let apt_get = || {
+            cmd!(
+                sh,
+                "apt-get -qq -o Dir::Etc::sourcelist={apt}/sources.list -o Dir::Etc::sourceparts=-
+                      -o Dir::State::lists={apt}/lists -o Dir::State::status={apt}/status
+                      -o Dir::Cache={apt} -o Dir::Cache::archives={apt}"
+            )
+        };
+        installer(apt_get().arg("update"))?;
+        installer(apt_get().args(request.split(' ')))?;
+        for package in cx.files(".", "deb")? {
+            installer(cmd!(sh, "dpkg-deb -x {package} {folder}"))?;
+        }
+        Ok(sh.remove_path(&apt)?)
+    })
 }

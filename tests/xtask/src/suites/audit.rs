@@ -26,18 +26,10 @@ pub(crate) fn deny(cx: &Context) -> Result {
 /// Reports the lines that `cargo test` and the `runtime` suite reach, in `target/coverage`.
 pub(crate) fn coverage(cx: &Context) -> Result {
     let sh = &cx.sh;
-    // Profiles can be read only by the compiler's own version of LLVM.
-    let llvm = cx.rustc("LLVM version")?;
-    let major = llvm.split('.').next().unwrap_or_default();
-    let readers = format!("llvm-tools={major}");
-    tools::need(&["micromamba"])?;
-    let probe = cmd!(sh, "micromamba create --dry-run --yes --name probe {readers}");
-    let is_offered =
-        tools::succeeds(probe.args(["--override-channels", "--channel", "conda-forge"]));
-    tools::require(is_offered, &format!("conda-forge does not offer {readers}"))?;
-    let bin = tools::conda(cx, "coverage", &format!("cargo-llvm-cov {readers}"))?.join("bin");
-    sh.set_var("LLVM_COV", bin.join("llvm-cov"));
-    sh.set_var("LLVM_PROFDATA", bin.join("llvm-profdata"));
+    let llvm = tools::llvm(cx)?;
+    sh.set_var("LLVM_COV", llvm.join("llvm-cov"));
+    sh.set_var("LLVM_PROFDATA", llvm.join("llvm-profdata"));
+    let bin = tools::conda(cx, "coverage", "cargo-llvm-cov")?.join("bin");
     let tool = || cmd!(sh, "{bin}/cargo-llvm-cov llvm-cov");
     tool().args(["clean", "--workspace"]).run()?;
     tool().arg("--no-report").run()?;

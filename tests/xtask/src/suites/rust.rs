@@ -228,8 +228,6 @@ pub(crate) fn operator(cx: &Context) -> Result {
 
 /// Rollouts over Nostr relays that others wrote.
 pub(crate) fn relays(cx: &Context) -> Result {
-    const PACKAGES: &str =
-        "@nostr-relay/core @nostr-relay/validator @nostr-relay/event-repository-sqlite ws";
     cx.sh.set_var("QUORATE", cx.binary()?);
     test(cx, "-p quorate-relays", &cx.args_or(&[]))?;
     if !cx.input.args.is_empty() {
@@ -244,7 +242,7 @@ pub(crate) fn relays(cx: &Context) -> Result {
     } else {
         not_run("nostr-rs-relay is missing: `cargo install` it, which needs protoc");
     }
-    match tools::npm(cx, "nostr-relay", PACKAGES) {
+    match install_nostr_relay(cx) {
         Ok(modules) => {
             cx.sh.set_var("NODE_PATH", modules);
             independent("@nostr-relay")?;
@@ -252,6 +250,15 @@ pub(crate) fn relays(cx: &Context) -> Result {
         Err(error) => not_run(&format!("@nostr-relay cannot be installed: {error}")),
     }
     Ok(())
+}
+
+/// Returns the `node_modules` of a relay in JavaScript.
+fn install_nostr_relay(cx: &Context) -> Result<PathBuf> {
+    const PACKAGES: &str =
+        "@nostr-relay/core @nostr-relay/validator @nostr-relay/event-repository-sqlite ws";
+    // The version that the relay asks for does not compile with Node.js 26.
+    const MANIFEST: &str = r#"{ "overrides": { "better-sqlite3": "13.3.0" } }"#;
+    tools::npm_with(cx, "nostr-relay", MANIFEST, PACKAGES)
 }
 
 /// Runs libFuzzer on stable Rust. Only the address sanitizer would need nightly, and it has nothing
