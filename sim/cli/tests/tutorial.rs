@@ -12,17 +12,12 @@ const CALLED: &str = "target/release/lock_server";
 /// Returns the path of the example binary, which `cargo test` builds along with the tests.
 fn program() -> PathBuf {
     let here = std::env::current_exe().expect("the test binary's path is known");
-    let built = here
-        .parent()
-        .and_then(|deps| deps.parent())
-        .expect("the test binary is in Cargo's target directory");
-    let program =
-        built.join("examples").join(format!("lock_server{}", std::env::consts::EXE_SUFFIX));
-    assert!(
-        program.is_file(),
-        "the example is missing: run `cargo build -p quorate-sim-cli --example lock_server`"
-    );
-    program
+    let example = format!("examples/lock_server{}", std::env::consts::EXE_SUFFIX);
+    // Cargo does not promise how deep in the profile's directory it puts a test.
+    let program = here.ancestors().map(|folder| folder.join(&example)).find(|path| path.is_file());
+    program.expect(
+        "the example is missing: run `cargo build -p quorate-sim-cli --example lock_server`",
+    )
 }
 
 /// Runs a command from the guide and returns its stdout.
