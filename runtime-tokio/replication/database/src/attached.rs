@@ -127,8 +127,15 @@ impl Attached {
         if self.is_lent {
             self.check_sidecars()?;
         }
-        Opened::renew(&mut self.log, &self.log_path, false).doing("open", &self.log_path)?;
-        if Opened::renew(&mut self.index, &self.index_path, true).doing("open", &self.index_path)? {
+        // A lent file that is deleted just after that check stays open, so the next check reports it.
+        let renew = |opened: &mut Option<Opened>, path: &Path, writable| {
+            if self.is_lent && opened.is_some() {
+                return Ok(false);
+            }
+            Opened::renew(opened, path, writable).doing("open", path)
+        };
+        renew(&mut self.log, &self.log_path, false)?;
+        if renew(&mut self.index, &self.index_path, true)? {
             (self.slot, self.checkpoints_blocked, self.is_joined, self.is_parked) =
                 (None, false, false, false);
             self.is_recent = true;
@@ -422,5 +429,33 @@ impl Attached {
         }
         let what = format!("page {number} of the database changed while it was being read");
         Err(io::Error::new(io::ErrorKind::InvalidData, what))
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    /// A capture that forgot the WAL would find no commits, so the gate would let them all proceed.
+    #[test]
+    fn a_wal_that_is_deleted_at_any_moment_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("main.db");
+        let mut header = b"SQLite format 3\0\x10\0\x02\x02".to_vec();
+        header.resize(4_096, 0);
+        fs::write(&path, header).unwrap();
+        for end in ["-wal", "-shm"].repeat(100) {
+            let deleted = sidecar(&path, end);
+            fs::write(&deleted, []).unwrap();
+            let mut files = Attached::to(&path).unwrap();
+            files.is_lent = true;
+            files.open_sidecars().unwrap();
+            std::thread::scope(|scope| {
+                let deletion = scope.spawn(|| fs::remove_file(&deleted).unwrap());
+                while !deletion.is_finished() && files.open_sidecars().is_ok() {}
+            });
+            // The first report restores a WAL as another file, so it is reported again.
+            assert!(matches!(files.open_sidecars(), Err(Error::Replaced(_))), "{end}");
+        }
     }
 }
