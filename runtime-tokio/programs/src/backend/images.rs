@@ -168,7 +168,7 @@ async fn look_up(name: String) -> Result<Option<Image>, ImageError> {
 }
 
 /// Waits for a request that is usually quick. Podman blocks it while it exports or unpacks any
-/// image, so only a ping tells a busy engine from one that hangs.
+/// image, so the request fails early only if the engine also stops answering pings.
 async fn while_responsive<T>(
     work: impl Future<Output = Result<T, ImageError>>,
 ) -> Result<T, ImageError> {
