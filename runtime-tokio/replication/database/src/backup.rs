@@ -79,7 +79,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     let length = copy.metadata().doing("read", to)?.len();
     let header = DatabaseHeader::read(&copy, to)?;
     if header.is_truncated(length) {
-        return Err(damaged("it is shorter than its header specifies"));
+        return Err(Error::truncated(from));
     }
     find_corruption(to).map_or(Ok(()), |defect| {
         Err(damaged(&format!(

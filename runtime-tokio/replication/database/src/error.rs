@@ -55,6 +55,13 @@ pub enum Error {
     Io { doing: &'static str, path: PathBuf, error: io::Error },
 }
 
+impl Error {
+    pub(crate) fn truncated(path: &Path) -> Error {
+        let what = "it is shorter than its header specifies".to_owned();
+        Error::Damaged { path: path.to_owned(), what }
+    }
+}
+
 /// Returns whether an I/O error means that stored data cannot be read back: a bad sector, a checksum
 /// error of the file system, or a directory in a file's place.
 #[must_use]

@@ -79,8 +79,7 @@ impl Replica {
             checkpoint_pages(&file, path, header).doing("checkpoint the WAL into", path)?;
         let metadata = file.metadata().doing("read", path)?;
         if DatabaseHeader::read(&file, path)?.is_truncated(metadata.len()) {
-            let what = "it is shorter than its header specifies".to_owned();
-            return Err(Error::Damaged { path: path.to_owned(), what });
+            return Err(Error::truncated(path));
         }
         let page_size = header.page_size;
         let fits = |it: &&Captured| {

@@ -37,6 +37,8 @@ pub(crate) struct Survey {
     pub(crate) commits: u32,
     /// Whether the file was written since the last poll, while the WAL was free to restart.
     pub(crate) missed_checkpoint: bool,
+    /// Whether the file lacks pages that its header counts, and the WAL has no commit.
+    is_truncated: bool,
 }
 
 /// Reads all pages, and blocks WAL checkpoints until the capture's next poll. A checkpoint that is
@@ -62,6 +64,9 @@ pub(crate) fn survey(files: &mut Attached) -> Result<Survey, Error> {
         if let Some(found) = found
             && (still || is_unchanged(files, &found.tail).doing("read", &path)?)
         {
+            if found.is_truncated {
+                return Err(Error::truncated(&path));
+            }
             return Ok(Survey { missed_checkpoint, ..found });
         }
         files.free_checkpoints().doing("unlock", &path)?;
@@ -99,7 +104,10 @@ fn read(files: &Attached, state: Option<WalIndexState>) -> Result<Option<Survey>
     let length = file.metadata().doing("read", path)?.len();
     let logged = read_log(files, state).doing("read the WAL of", path)?;
     let Some((tail, batch)) = logged else { return Ok(None) };
-    let size = batch.as_ref().and_then(|it| it.size).unwrap_or_else(|| header.pages(length));
+    let logged_size = batch.as_ref().and_then(|it| it.size);
+    let size = logged_size.unwrap_or_else(|| header.pages(length));
+    // A partial checkpoint can write the header before the last page, which is then in the WAL.
+    let is_truncated = logged_size.is_none() && header.is_truncated(length);
     let logged =
         batch.map_or_else(Survey::default, |Batch { end, pages, frames, commits, .. }| Survey {
             pages,
@@ -120,7 +128,7 @@ fn read(files: &Attached, state: Option<WalIndexState>) -> Result<Option<Survey>
         };
         sums.set(number, sum);
     }
-    Ok(Some(Survey { sums, tail, state, ..logged }))
+    Ok(Some(Survey { sums, tail, state, is_truncated, ..logged }))
 }
 
 /// Reads the WAL's commits, if it has any. Returns `None` while the WAL and its index disagree.

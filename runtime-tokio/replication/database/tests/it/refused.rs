@@ -56,3 +56,16 @@ fn nothing_is_overwritten_and_damaged_files_are_named() {
     drop(Capture::open(&fixture.database, &fixture.folder).unwrap());
     assert_eq!(fixture.restored(To::Newest), Program::start(&fixture.database).summary());
 }
+
+#[test]
+fn a_truncated_database_does_not_become_the_latest_backup() {
+    let (fixture, mut program) = Fixture::with_program();
+    program.write(1, 200);
+    let complete = program.summary();
+    program.quit();
+    drop(Capture::open(&fixture.database, &fixture.folder).unwrap());
+    fs::File::options().write(true).open(&fixture.database).unwrap().set_len(8_192).unwrap();
+    let error = refusal(&fixture);
+    assert!(error.contains("is damaged: it is shorter than its header specifies"), "{error}");
+    assert_eq!(fixture.restored(To::Newest), complete);
+}
