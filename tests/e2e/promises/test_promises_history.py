@@ -3,6 +3,7 @@
 import os
 import time
 import unittest
+from pathlib import Path
 
 from promise_case import Case, shell, words
 from quorate_harness import Node, run, until
@@ -21,6 +22,9 @@ class History(Case):
         offset = f"{began_s - int(time.time())}"
         past = {"LD_PRELOAD": library, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
         node = self.node("a", "--apps", env={**os.environ, **past})
+        if "libfaketime" not in Path(f"/proc/{node.process.pid}/maps").read_text():
+            print("\nNOT RUN: the history's tiers, because a static binary does not load faketime", flush=True)
+            self.skipTest("the node's clock cannot be changed")
         node.run("cluster", "init")
         node.retry("reg", "put", "ready", "yes")
         return node, began_s
