@@ -92,7 +92,7 @@ async fn the_newest_signals_reach_the_machine_and_make_a_quorum() {
 
 #[tokio::test]
 #[ignore = "needs a relay; `cargo xtask test relays` runs it"]
-async fn of_one_second_the_lowest_id_stands_whatever_the_relay_keeps() {
+async fn within_one_second_the_lowest_id_that_the_relay_forwards_wins() {
     let relay = start(false).await;
     let publisher = publisher(&[&relay.url], None);
     let (pool, mut events) = pool(settings(&[&relay.url], keys(1..=5)));
@@ -103,9 +103,16 @@ async fn of_one_second_the_lowest_id_stands_whatever_the_relay_keeps() {
     // Publish the event with the higher id first, so that the relay has to replace it.
     publish(&publisher, &both[1]).await;
     assert_eq!(node.take(next(&mut events).await), []);
-    publish(&publisher, &both[0]).await;
-    node.take(next(&mut events).await);
-    let stands = Signal::parse(&both[0]).unwrap().proposal.artifact;
+    let winner = match publisher.publish(&both[0]).await.remove(0).outcome {
+        // nostr-rs-relay 0.8 keeps the first event of a second, contrary to NIP-01.
+        Outcome::Accepted(message) if message.starts_with("duplicate:") => &both[1],
+        Outcome::Accepted(_) => {
+            node.take(next(&mut events).await);
+            &both[0]
+        }
+        outcome => panic!("{outcome:?}"),
+    };
+    let stands = Signal::parse(winner).unwrap().proposal.artifact;
     for maintainer in [2, 3] {
         let signal = signal(maintainer, &release("1.0.0", stands.0[0]), now);
         publish(&publisher, &signal).await;

@@ -240,7 +240,8 @@ pub(crate) fn relays(cx: &Context) -> Result {
     if tools::has("nostr-rs-relay") {
         independent("nostr-rs-relay")?;
     } else {
-        not_run("nostr-rs-relay is missing: `cargo install` it, which needs protoc");
+        // Version 0.8.12 depends on sqlx 0.6, which Rust 1.100 does not compile.
+        not_run("nostr-rs-relay is missing: `cargo install` it with protoc and Rust 1.96");
     }
     match install_nostr_relay(cx) {
         Ok(modules) => {
