@@ -80,6 +80,7 @@ async fn spread(nodes: u64, seed: u64) -> Spread {
     let authors: Vec<_> = swarms.into_iter().map(|swarm| drive(swarm, Rc::clone(&heard))).collect();
     for _ in 0..HEARTBEATS {
         sleep(Duration::from_secs(1)).await;
+        #[expect(clippy::disallowed_methods, reason = "heartbeats follow the real clock")]
         std::thread::sleep(Duration::from_secs(1));
     }
     sleep(Duration::from_secs(1)).await;
