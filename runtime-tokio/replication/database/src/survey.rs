@@ -37,7 +37,7 @@ pub(crate) struct Survey {
     pub(crate) commits: u32,
     /// Whether the file was written since the last poll, while the WAL was free to restart.
     pub(crate) missed_checkpoint: bool,
-    /// Whether the file lacks pages that its header counts, and the WAL has no commit.
+    /// Whether the file is shorter than its header specifies, and the WAL has no commit.
     is_truncated: bool,
 }
 
