@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `header`, `index`, `log` | SQLite's database header, WAL index and WAL, as SQLite documents them |
 //! | `locks` | the file locks with which SQLite processes coordinate |
-//! | `attached`, `survey` | the files of a database in use, with our locks on them; a full scan of its pages |
+//! | `attached`, `survey`, `freelist` | the files of a database in use, with our locks on them; a full scan of its pages |
 //! | `recovery` | the WAL of a database that no program has open |
 //! | [`capture`], `change` | tailing the WAL; the resulting changes |
 //! | [`ltx`] | the file format of a change |
@@ -42,6 +42,7 @@ mod draft;
 mod error;
 pub mod folder;
 mod folder_check;
+mod freelist;
 mod gathered;
 mod header;
 mod history;

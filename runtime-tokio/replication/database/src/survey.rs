@@ -1,6 +1,6 @@
 //! A full scan of a database's pages at one consistent state, while a program writes to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use quorate_replication::tail::{Tail, WalIndexState};
 
 use crate::attached::{Attached, Index};
 use crate::error::{Error, IoContext};
+use crate::freelist;
 use crate::header::DatabaseHeader;
 use crate::image::file_page;
 use crate::index;
@@ -37,7 +38,7 @@ pub(crate) struct Survey {
     pub(crate) commits: u32,
     /// Whether the file was written since the last poll, while the WAL was free to restart.
     pub(crate) missed_checkpoint: bool,
-    /// Whether the file is shorter than its header specifies, and the WAL has no commit.
+    /// Whether the end of the file is missing.
     is_truncated: bool,
 }
 
@@ -106,8 +107,6 @@ fn read(files: &Attached, state: Option<WalIndexState>) -> Result<Option<Survey>
     let Some((tail, batch)) = logged else { return Ok(None) };
     let logged_size = batch.as_ref().and_then(|it| it.size);
     let size = logged_size.unwrap_or_else(|| header.pages(length));
-    // A partial checkpoint can write the header before the last page, which is then in the WAL.
-    let is_truncated = logged_size.is_none() && header.is_truncated(length);
     let logged =
         batch.map_or_else(Survey::default, |Batch { end, pages, frames, commits, .. }| Survey {
             pages,
@@ -128,7 +127,40 @@ fn read(files: &Attached, state: Option<WalIndexState>) -> Result<Option<Survey>
         };
         sums.set(number, sum);
     }
-    Ok(Some(Survey { sums, tail, state, is_truncated, ..logged }))
+    let survey = Survey { sums, tail, state, ..logged };
+    let is_truncated = match logged_size {
+        None => header.is_truncated(length),
+        // The header proves nothing here, because a partial checkpoint writes it first.
+        Some(_) => match has_missing_pages(files, &survey, length) {
+            // A checkpoint has overwritten a page meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(None),
+            result => result.doing("read", path)?,
+        },
+    };
+    Ok(Some(Survey { is_truncated, ..survey }))
+}
+
+/// Returns whether a page in use is neither in the WAL nor in the file of `length` bytes. A leaf of
+/// the freelist may be in neither, because SQLite never reads its contents.
+fn has_missing_pages(files: &Attached, survey: &Survey, length: u64) -> io::Result<bool> {
+    let size = survey.sums.len();
+    let file_pages = u32::try_from(length / u64::from(files.page_size)).unwrap_or(u32::MAX);
+    let mut missing: BTreeSet<u32> = (file_pages..size)
+        .map(|index| index + 1)
+        .filter(|number| *number != lock_page(files.page_size))
+        .filter(|number| !survey.pages.contains_key(number))
+        .collect();
+    if missing.is_empty() {
+        return Ok(false);
+    }
+    let read = |number, data: &mut Vec<u8>| {
+        let source = survey.pages.get(&number).map_or(&Source::File, |(_, source)| source);
+        files.page(&survey.sums, number, source, data)
+    };
+    freelist::for_each_leaf(size, read, |leaf| {
+        missing.remove(&leaf);
+    })?;
+    Ok(!missing.is_empty())
 }
 
 /// Reads the WAL's commits, if it has any. Returns `None` while the WAL and its index disagree.

@@ -134,21 +134,26 @@ fn a_write_to_a_file_that_no_program_has_opened_is_not_a_commit() {
 
 #[test]
 fn a_truncated_file_is_not_taken_for_a_missed_checkpoint() {
-    let (fixture, capture, program) = lent();
-    program.quit();
-    drop(capture);
-    let mut capture =
-        Capture::follow(Replica::take(&fixture.database).unwrap().unwrap(), 2).unwrap();
-    let captured = capture.pages();
-    let mut program = fixture.program();
-    program.write(202, 1);
-    program.sql("PRAGMA wal_checkpoint(TRUNCATE)");
-    let file = File::options().write(true).open(&fixture.database).unwrap();
-    file.set_len(8_192).unwrap();
-    file.set_modified(std::time::UNIX_EPOCH).unwrap();
-    let result = catch_up(&mut capture);
-    assert!(matches!(result, Err(Error::Damaged { .. })), "{result:?}");
-    assert!(capture.pages() == captured);
+    for has_later_commit in [false, true] {
+        let (fixture, capture, program) = lent();
+        program.quit();
+        drop(capture);
+        let mut capture =
+            Capture::follow(Replica::take(&fixture.database).unwrap().unwrap(), 2).unwrap();
+        let captured = capture.pages();
+        let mut program = fixture.program();
+        program.write(202, 1);
+        program.sql("PRAGMA wal_checkpoint(TRUNCATE)");
+        if has_later_commit {
+            program.write(203, 1);
+        }
+        let file = File::options().write(true).open(&fixture.database).unwrap();
+        file.set_len(8_192).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let result = catch_up(&mut capture);
+        assert!(matches!(result, Err(Error::Damaged { .. })), "{result:?}");
+        assert!(capture.pages() == captured);
+    }
 }
 
 #[test]

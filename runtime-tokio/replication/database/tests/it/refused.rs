@@ -69,3 +69,29 @@ fn a_truncated_database_does_not_become_the_latest_backup() {
     assert!(error.contains("is damaged: it is shorter than its header specifies"), "{error}");
     assert_eq!(fixture.restored(To::Newest), complete);
 }
+
+#[test]
+fn with_commits_in_the_wal_a_truncated_file_is_rejected_only_if_it_loses_data() {
+    for is_dropped in [false, true] {
+        let (fixture, mut program) = Fixture::with_program();
+        program.sql("PRAGMA secure_delete = OFF");
+        program.write(1, 3);
+        program.sql("PRAGMA wal_checkpoint(TRUNCATE)");
+        let length = fs::metadata(&fixture.database).unwrap().len();
+        // Its pages fill three trunks of the freelist.
+        program.sql("CREATE TABLE large AS SELECT zeroblob(10000000)");
+        program.sql("PRAGMA wal_checkpoint(TRUNCATE)");
+        if is_dropped {
+            program.sql("DROP TABLE large");
+        }
+        program.write(4, 1);
+        assert!(fs::metadata(fixture.database.with_extension("db-wal")).unwrap().len() < 100_000);
+        fs::File::options().write(true).open(&fixture.database).unwrap().set_len(length).unwrap();
+        if is_dropped {
+            drop(Capture::open(&fixture.database, &fixture.folder).unwrap());
+            assert_eq!(fixture.restored(To::Newest), program.summary());
+        } else {
+            assert!(refusal(&fixture).contains("shorter than its header specifies"));
+        }
+    }
+}
