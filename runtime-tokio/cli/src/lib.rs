@@ -13,6 +13,9 @@ extern crate quorate_madsim_tokio as tokio_util;
 
 mod cli;
 
+// Cargo would warn that this dependency is unused. `Cargo.toml` says why it is needed.
+use unicode_ident as _;
+
 pub use cli::main;
 #[cfg(madsim)]
 pub use cli::{commands, simulate};
