@@ -429,6 +429,9 @@ impl Cluster {
                 self.on_first_chunk(step, from, ballot, *piece);
             }
             Body::Files(message) => self.on_file_message(step, from, message),
+            // The leader sends them again, as after any loss.
+            Body::Log(log::Message::Append { entries, .. })
+                if !entries.is_empty() && self.is_log_full() => {}
             Body::Log(message) => {
                 let campaigns =
                     matches!(message, log::Message::Ask { .. } | log::Message::Prepare { .. });

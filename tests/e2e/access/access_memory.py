@@ -33,9 +33,12 @@ def as_json(listener: str, path: str, body: object) -> Request:
     return Request(listener, "POST", path, json.dumps(body, separators=(",", ":")).encode())
 
 
+PUT = Request("http", "PUT", "/v1/registry/keys/big/0", VALUE)
 REQUESTS = {
+    # Without other requests between them, writes are faster than the log's compaction.
+    "writes": [PUT],
     "http": [
-        Request("http", "PUT", "/v1/registry/keys/big/0", VALUE),
+        PUT,
         Request("http", "GET", "/v1/registry/keys?prefix=big/"),
         as_json("http", "/v1/registry/range", {"select": {"keys": {"prefix": "big/"}}}),
         as_json("http", "/v1/registry/txn", {"then": [{"get": {"key": "a"}}] * 50_000}),
@@ -89,7 +92,7 @@ def slowest_probe(node: Guarded, end: float) -> float:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
-    parser.add_argument("--seconds", type=int, default=60, help="for each listener")
+    parser.add_argument("--seconds", type=int, default=60, help="for each group of requests")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as root, Guarded(options.binary.resolve(), Path(root) / "node") as node:
         node.open(wrapper=["prlimit", f"--data={CAP_BYTES}"])
@@ -97,7 +100,7 @@ def main() -> int:
         token = node.text("token", "create", "client")
         for n in range(24):
             assert node.ask(Request("http", "PUT", f"/v1/registry/keys/big/{n}", VALUE), token)[0] == 200
-        for listener, largest in REQUESTS.items():
+        for group, largest in REQUESTS.items():
             requests = list(product(largest, ["", token]))
             end = time.monotonic() + options.seconds
             with ThreadPoolExecutor(CLIENTS) as pool:
@@ -105,7 +108,7 @@ def main() -> int:
                 slowest = slowest_probe(node, end)
             outcomes = sum((client.result() for client in clients), Counter[str]())
             peak = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[0]
-            print(f"{listener}: peak {int(peak) >> 10} MiB, slowest probe {slowest:.1f} s, {dict(outcomes)}")
+            print(f"{group}: peak {int(peak) >> 10} MiB, slowest probe {slowest:.1f} s, {dict(outcomes)}")
             assert slowest < PROBE_LIMIT_S
         assert node.ask(Request("http", "GET", "/v1/registry/keys/big/23"), token)[0] == 200
     return 0

@@ -385,9 +385,12 @@ impl Cluster {
             let result = self.registry.query(query).map_err(Error::from);
             return self.answer(step, asker, Some(result));
         });
+        let is_log_full = self.is_log_full();
         let Some(leading) = &mut self.leading else { return };
         let full = leading.waiting_count() >= MAX_WAITING::get();
         match request {
+            // The requester tries again until its deadline.
+            Request::Change(_) if is_log_full => self.answer(step, asker, None),
             Request::Change(command) => leading.commands.push((asker, command)),
             _ if full => self.answer(step, asker, Some(Err(Error::Busy))),
             Request::Query { query, read } => {
@@ -570,6 +573,10 @@ impl Cluster {
     }
 }
 
+/// The log keeps this buffer, and one that has grown would have up to twice the capacity.
 fn encode(proposal: &Proposal) -> Bytes {
-    postcard::to_vec(proposal).expect("serializing to a Vec cannot fail").into()
+    let length = postcard::serialized_size(proposal).expect("a proposal can be serialized");
+    let mut bytes = Vec::with_capacity(length);
+    postcard::to_extend(proposal, &mut bytes).expect("serializing to a Vec cannot fail");
+    bytes.into()
 }

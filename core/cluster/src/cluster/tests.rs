@@ -10,6 +10,7 @@ use super::*;
 use crate::registry::{self, Change, Fence, Query, Refusal, Reply, Target};
 
 mod attempts;
+mod backlog;
 mod backup;
 mod catch_up;
 mod limits;

@@ -6,6 +6,9 @@
 //!
 //! Compaction is due on all members at the same entry, and slows a member's journal. They therefore
 //! take turns, so that the others can form a quorum in the meantime.
+//!
+//! The log stays in memory until its compaction ends. If entries arrive faster than the files are
+//! written, the log becomes full, and the member accepts no further entries until it has caught up.
 
 use alloc::vec::Vec;
 
@@ -20,6 +23,10 @@ use crate::registry::Level;
 /// Maximum total size of the entries that are retained for lagging followers, in bytes.
 const KEEP_BYTES: u64 = 4 << 20;
 quorate_machine::limit!(KEEP_BYTES: u64, 64..=1_024);
+
+/// Maximum size of the entries that the manifest's record repeats, in bytes. It is copied twice.
+const MAX_REPEATED_BYTES: u64 = 16 << 20;
+quorate_machine::limit!(MAX_REPEATED_BYTES: u64, 1_024..=8_192);
 
 /// The work of replaying an entry and of loading a key, each as a number of bytes.
 const ENTRY_COST: u64 = 512;
@@ -63,6 +70,16 @@ impl Compaction {
 impl Cluster {
     pub(in crate::cluster) fn writes_snapshot_files(&self) -> bool {
         self.files.is_some() && self.registry.level() >= Level::V3 && self.stores_data()
+    }
+
+    /// Returns whether new entries must wait for the file that is being written. The limit includes
+    /// the size of the state, because a larger base takes longer to write.
+    pub(in crate::cluster) fn is_log_full(&self) -> bool {
+        let Some(Compacting::Files(compaction)) = &self.compacting else { return false };
+        let (_, value_bytes) = self.registry.size();
+        let state_bytes = value_bytes + self.registry.history_bytes();
+        compaction.status == FileStatus::Writing
+            && self.bytes >= 2 * COMPACT_BYTES::get() + state_bytes
     }
 
     pub(in crate::cluster) fn start_file_compaction(&mut self, step: &mut Step<'_>) {
@@ -181,8 +198,9 @@ impl Cluster {
         if status == FileStatus::Failed {
             return;
         }
-        // Each round must be shorter than the last, or the writes would never catch up.
-        if (KEEP_BYTES::get()..last.bytes).contains(&excess) && files.len() < MAX_FILES {
+        // Rounds that get no shorter end only once the log is full, so a small rest is not worth that.
+        let is_converging = (KEEP_BYTES::get()..last.bytes).contains(&excess);
+        if (is_converging || excess >= MAX_REPEATED_BYTES::get()) && files.len() < MAX_FILES {
             return self.write_increment(step, files, end);
         }
         let manifest =

@@ -6,7 +6,7 @@ use crate::registry::Level;
 
 const UPGRADE: Request = Request::Upgrade { level: 2 };
 
-fn advertise(net: &mut Net, node: usize, level: u8) {
+pub(super) fn advertise(net: &mut Net, node: usize, level: u8) {
     for n in (0..net.hosts.len()).filter(|n| *n != node) {
         net.step(n, Input::Command(Command::PeerLevel { peer: id(node), level }));
     }
