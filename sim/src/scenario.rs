@@ -66,6 +66,7 @@ impl<S: System> Sim<S> {
     pub fn with_limits_of(mut self, scenario: &dyn Scenario<System = S>) -> Sim<S> {
         self.limits =
             scenario.has_small_limits().then(|| SmallLimits::new(self.run.seed, S::FIXED_LIMITS));
+        self.world.has_small_limits = self.limits.is_some();
         self
     }
 }

@@ -339,6 +339,12 @@ impl<'a, S: System> View<'a, S> {
         self.world.core.as_deref()
     }
 
+    /// Returns whether the run has [small limits](crate::Scenario::has_small_limits).
+    #[must_use]
+    pub fn has_small_limits(&self) -> bool {
+        self.world.has_small_limits
+    }
+
     /// Records a coverage mark. Reports show how often and in how many seeds each mark was reached,
     /// which reveals rare branches that no seed tested.
     pub fn mark(&self, name: &'static str) {

@@ -146,6 +146,7 @@ pub(crate) struct World<M: Machine<Command: Clone, Event: Clone>> {
     pub(crate) trace: Trace,
     /// The history of the nodes' states, if it is recorded.
     pub(crate) states: Option<Box<States>>,
+    pub(crate) has_small_limits: bool,
     pub(crate) counts: Counts,
     pub(crate) message_budget: MessageBudget,
     pub(crate) faults: BTreeMap<&'static str, u64>,
@@ -220,6 +221,7 @@ impl<M: Machine<Message: Debug + Hash, Command: Clone, Event: Clone>> World<M> {
             sink: Sink(Vec::new()),
             trace: Trace::new(seed, record),
             states: None,
+            has_small_limits: false,
             counts: Counts::default(),
             message_budget: MessageBudget::default(),
             faults: BTreeMap::new(),

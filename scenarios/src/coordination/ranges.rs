@@ -490,7 +490,10 @@ impl System for Ranges {
                 return Err(format!("unused files must be deleted: node {node} has {stored}"));
             }
             let entries = own.registry().index() - own.log().base().index;
-            quorate_sim::ensure(entries <= 100, "a long log is compacted", "at most 100", entries)?;
+            // With small limits this log counts as large, so its compaction waits for the member's turn
+            // on the log clock, which stops while the cluster is idle.
+            let is_short = entries <= 100 || view.has_small_limits();
+            quorate_sim::ensure(is_short, "a long log is compacted", "at most 100", entries)?;
         }
         let expected = self.model.items(&Keys::prefix(""), u64::MAX);
         let found = first.registry().items().collect();
