@@ -83,7 +83,8 @@ impl FileJob {
         Command::FileJobDone(Box::new(FileJobDone(done)))
     }
 
-    /// Returns whether the job is a compaction. Nothing waits for one, so it may have a low priority.
+    /// Returns whether the job is a compaction. It may have a low priority, because writes wait for
+    /// it only once the log is full.
     #[must_use]
     pub fn is_compaction(&self) -> bool {
         matches!(self.0, Job::WriteBase { .. } | Job::WriteIncrement { .. })
