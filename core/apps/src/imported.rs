@@ -48,7 +48,9 @@ pub fn split_volume<'a>(view: &'a View, next: &'a Definition) -> Option<(&'a str
     };
     let mut others = view.apps().filter(|(name, _)| **name != next.name);
     others.find_map(|(name, app)| {
-        let replicates = |of: &Definition, volume: &str| of.files.iter().any(|it| it == volume);
+        let replicates = |of: &Definition, volume: &str| {
+            of.files.iter().chain(of.volume.values().map(|it| &it.path)).any(|it| it == volume)
+        };
         // Two that both list it have chosen a directory each.
         let is_split = |volume: &&str| {
             volumes(&app.definition).any(|it| it == *volume)

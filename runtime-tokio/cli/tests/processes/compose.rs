@@ -68,7 +68,7 @@ fn imported_definitions_are_accepted_and_refused_settings_are_named() {
         node.run(&["app", "apply", file.to_str().unwrap()]).ok();
         toml::from_str::<Json>(&node.run(&["app", "show", name]).ok()).unwrap()
     });
-    assert_eq!(db["files"], json!(["data"]));
+    assert_eq!(db["volume"]["data"]["path"], json!("data"));
     assert_eq!(db["mounts"], json!(["data:/var/lib/postgresql/data:z"]));
     let variables = json!({ "COLOUR": "green", "NAME": "a $b", "COMPOSE_IMPORTED_FROM": "shop" });
     assert_eq!(web["env"], variables);

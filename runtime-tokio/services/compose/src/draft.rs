@@ -39,9 +39,9 @@ pub(crate) enum Refusal {
     NoImage,
     #[error("that service is not converted")]
     NotConverted,
-    #[error("only a single instance can have `files`")]
+    #[error("only a single instance can have replicated data")]
     SeveralInstances,
-    #[error("only `{0}` gets `files`; add `files` to replicate this too")]
+    #[error("only the data of `{0}` is replicated; add a `volume` to replicate this too")]
     NotLeader(String),
 }
 
@@ -90,6 +90,11 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn has(&self, key: &str) -> bool {
         self.get(key).is_some()
+    }
+
+    /// Returns whether it replicates any directory.
+    pub(crate) fn has_data(&self) -> bool {
+        self.settings.iter().any(|(key, _)| key == "files" || key.starts_with("volume."))
     }
 
     /// Fails once the conversion has done too much work. From then on, nothing can be set.

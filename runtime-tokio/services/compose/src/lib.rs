@@ -9,7 +9,7 @@
 //! | `text`, `yaml`, [`dotenv`], `interpolate`, `values` | read files and values |
 //! | `project`, `source`, `selection` | run the conversion; find its variables; choose and order the services |
 //! | `service`, `environment`, `health`, `ports`, `network`, `volumes` | convert groups of keys |
-//! | `replication` | decides which volumes become `files` |
+//! | `replication` | decides which mounts are replicated |
 //! | `draft`, `note` | build a definition's text |
 //! | `budget` | limits the work |
 

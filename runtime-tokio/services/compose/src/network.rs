@@ -108,7 +108,7 @@ fn place_together(drafts: &mut [&mut Draft<'_>], notes: &mut Notes) {
     let singletons = || drafts.iter().filter(|draft| !draft.has("count"));
     // A failover goes where the leader's data is.
     let leader = singletons()
-        .find(|draft| draft.has("files"))
+        .find(|draft| draft.has_data())
         .or(singletons().min_by_key(|draft| replication::rank(draft)));
     let leader = leader.map_or_default(|draft| draft.name.clone());
     let has_company = drafts.len() > 1;
@@ -122,7 +122,7 @@ fn place_together(drafts: &mut [&mut Draft<'_>], notes: &mut Notes) {
         } else {
             let message = format!(
                 "service names resolve only within one node, so `place.beside` keeps the others \
-                 with `{leader}`, which alone gets `files`"
+                 with `{leader}`, which alone has replicated data"
             );
             notes.add(NoteKind::Changed, message);
         }

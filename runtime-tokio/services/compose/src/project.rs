@@ -125,7 +125,7 @@ fn members<'a>(
     Ok(members)
 }
 
-/// Converts each member's `mounts`. Of those that share a network, only one can have `files`.
+/// Converts each member's `mounts`. Of those that share a network, only one has replicated data.
 fn mount(
     members: &mut [Member<'_>],
     mounts: &[(String, Vec<Mount>)],
@@ -140,7 +140,7 @@ fn mount(
         let others: Vec<_> = others.collect();
         let is_connected = !networks.is_empty();
         replication::convert(own, &others, leader.filter(|_| is_connected), declarations, draft);
-        if is_connected && draft.has("files") {
+        if is_connected && draft.has_data() {
             leader = Some(name.as_str());
         }
     }

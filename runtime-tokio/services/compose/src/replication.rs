@@ -1,4 +1,4 @@
-//! Writes a service's `mounts`, and decides which of them are replicated as `files`.
+//! Writes a service's `mounts`, and decides which of them are replicated.
 //!
 //! Data is replicated if it belongs to one service: a named volume that no other service uses, or
 //! a directory below the Compose file's that no other service writes to. Other host paths may be
@@ -22,6 +22,9 @@ const MACHINE_PATHS: [&str; 8] = [
     "/etc/timezone",
 ];
 
+/// Maximum length of the name that a volume is given, in bytes.
+const MAX_NAME_BYTES: usize = 32;
+
 /// The mounts of the other services, with their applications' names.
 pub(crate) type Others<'a> = &'a [(&'a str, &'a Mount)];
 
@@ -36,7 +39,7 @@ pub(crate) fn rank(draft: &Draft<'_>) -> u8 {
     if is_one_of(&DATABASES) { 0 } else { 1 + u8::from(is_one_of(&CACHES)) }
 }
 
-/// `leader` is the application that this one must run beside, if that has `files`.
+/// `leader` is the application that this one must run beside, if that has replicated data.
 pub(crate) fn convert(
     mounts: &[Mount],
     others: Others<'_>,
@@ -45,23 +48,23 @@ pub(crate) fn convert(
     draft: &mut Draft<'_>,
 ) {
     let mut files = Vec::new();
-    // A directory comes before those inside it, which its entry of `files` includes.
+    let uses_files = declarations.source.options.uses_files;
+    // A directory comes before those inside it, which are replicated with it.
     let mut mounts: Vec<&Mount> = mounts.iter().collect();
     mounts.sort_by_key(|mount| match &mount.origin {
         Origin::Path(path) => (!mount.is_writable(), path.components().count()),
         Origin::Volume(_) => (!mount.is_writable(), 0),
     });
     for mount in mounts {
-        let mut step = Step { mount, others, leader, files: &mut files, draft };
+        let mut step = Step { mount, others, leader, uses_files, files: &mut files, draft };
         match &mount.origin {
             Origin::Volume(key) => step.volume(key, declarations),
             Origin::Path(path) => step.path(path, &declarations.source.directory),
         }
     }
-    if !files.is_empty() {
+    if uses_files && !files.is_empty() {
         let message = format!(
-            "`files` replicates {}: declare any SQLite file in there as a `database`, or a failover \
-             can lose its last commits",
+            "`files` replicates {}: declare any SQLite file in there as a `database`",
             files.join(", ")
         );
         draft.note(NoteKind::ToDo, message);
@@ -73,7 +76,8 @@ struct Step<'a, 'd> {
     mount: &'a Mount,
     others: Others<'a>,
     leader: Option<&'a str>,
-    /// The entries of `files` so far.
+    uses_files: bool,
+    /// The replicated paths so far.
     files: &'a mut Vec<String>,
     draft: &'a mut Draft<'d>,
 }
@@ -90,7 +94,9 @@ impl Step<'_, '_> {
             _ if volume.is_external => {
                 Err("it is `external` or has a driver, so create it on each node".to_owned())
             }
-            Some((other, _)) => Err(format!("`{other}` uses it too, and `files` have one owner")),
+            Some((other, _)) => {
+                Err(format!("`{other}` uses it too, and replicated data has one owner"))
+            }
             None if !self.mount.is_writable() => Err("no service writes to it".to_owned()),
             None => self.replicate(&own).map_err(|error| error.to_string()),
         };
@@ -98,6 +104,13 @@ impl Step<'_, '_> {
             return;
         }
         let (kind, message) = match replicated {
+            Ok(()) if !self.uses_files => {
+                let advice = format!(
+                    "copy any data from `{name}` with `quorate app volume import {} --from DIR`",
+                    self.draft.name
+                );
+                (NoteKind::ToDo, format!("the volume `{own}` starts empty: {advice}"))
+            }
             Ok(()) => {
                 let directory = format!("DATA/apps/{}/files/{own}", self.draft.name);
                 let advice = format!("copy any data from `{name}` to {directory} on one node");
@@ -130,16 +143,24 @@ impl Step<'_, '_> {
                 return self.draft.note(NoteKind::ToDo, message);
             }
             _ if is_file(path, &self.mount.target) => {
-                "`files` takes only directories, so copy this file to each node".to_owned()
+                "only directories are replicated, so copy this file to each node".to_owned()
             }
-            Some((other, _)) => format!("`{other}` writes there too, and `files` have one owner"),
+            Some((other, _)) => {
+                format!("`{other}` writes there too, and replicated data has one owner")
+            }
             None if path == project || !path.starts_with(project) => {
-                "it is not below the Compose file's directory; add it to `files` if only this \
+                "it is not below the Compose file's directory; make it a `volume` if only this \
                  program's data is there"
                     .to_owned()
             }
             None => match self.replicate(&text) {
-                Ok(()) => return,
+                Ok(()) if self.uses_files => return,
+                Ok(()) => {
+                    let command = format!("quorate app volume import {}", self.draft.name);
+                    let message =
+                        format!("if {text} has data, the program starts after `{command}`");
+                    return self.draft.note(NoteKind::ToDo, message);
+                }
                 Err(why) => why.to_string(),
             },
         };
@@ -153,9 +174,24 @@ impl Step<'_, '_> {
         if let Some(leader) = self.leader {
             return Err(Refusal::NotLeader(leader.to_owned()));
         }
-        self.draft.try_extend("files", vec![entry.to_owned()])?;
+        if self.uses_files {
+            self.draft.try_extend("files", vec![entry.to_owned()])?;
+        } else {
+            self.draft.try_set(&self.volume_key(entry), entry)?;
+        }
         self.files.push(entry.to_owned());
         Ok(())
+    }
+
+    /// Returns the key for the path of a new volume, which is named after that path if it can be.
+    fn volume_key(&self, path: &str) -> String {
+        let key = |name: &str| format!("volume.{name}.path");
+        let last = path.rsplit('/').next().unwrap_or(path).to_ascii_lowercase();
+        let name = last.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+        let name = &name[..name.len().min(MAX_NAME_BYTES)];
+        let numbered = (1..).map(|number| key(&format!("data-{number}")));
+        let own = Some(name.trim_matches('-')).filter(|it| !it.is_empty()).map(key);
+        own.into_iter().chain(numbered).find(|it| !self.draft.has(it)).expect("a number is free")
     }
 
     /// Adds the entry of `mounts`, and returns whether it is valid.

@@ -26,6 +26,8 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// The variable in which each definition is to name the project.
     pub project_variable: Option<String>,
+    /// Whether data is replicated as `files`, for nodes that cannot have volumes.
+    pub uses_files: bool,
 }
 
 impl Options {
@@ -39,6 +41,7 @@ impl Options {
             env_file: None,
             profiles: Vec::new(),
             project_variable: None,
+            uses_files: false,
         }
     }
 }

@@ -97,7 +97,7 @@ services:
         args = ["serve", "a b", "$HOME"]
         env = { A = "b=c", TAG = "7", B = "green" }
         ports = ["127.0.0.1:8080:80", "53:63/udp", "54:64/udp"]
-        files = ["data"]
+        volume = { data = { path = "data" } }
         mounts = ["data:/data", "/project/site:/site:ro,z"]
         devices = ["/dev/a:/dev/b:r"]
         limits = { memory = "1024M", cpu = "150%" }
@@ -143,12 +143,17 @@ volumes:
     )
     .with("settings", "");
     let [web, other, pool] = &project.convert()[..] else { panic!() };
-    assert_eq!(project.settings(web)["files"], vec!["own", "/project/state"].into());
+    assert_eq!(
+        project.settings(web)["volume"],
+        toml! { own.path = "own"
+        state.path = "/project/state" }
+        .into()
+    );
     let lost = [
         "`shop_shared`: `other` uses it too",
         "`library`: it is `external`",
         "both/mine: `other` writes there too",
-        "settings: `files` takes only directories",
+        "settings: only directories are replicated",
         "/mnt/media: it is not below",
         "/windows has a Windows path",
         "/anonymous is an anonymous volume",
@@ -185,8 +190,8 @@ services:
         place = { beside = ["db"] }
     };
     assert_eq!(project.settings(web), expected);
-    assert!(project.settings(db).contains_key("files") && !db.text.contains("\nplace"));
-    assert_notes(&cache.notes, NoteKind::NotReplicated, &["add `files`"]);
+    assert!(project.settings(db).contains_key("volume") && !db.text.contains("\nplace"));
+    assert_notes(&cache.notes, NoteKind::NotReplicated, &["add a `volume`"]);
     assert_notes(&web.notes, NoteKind::LeftOut, &["the dependency on `seed`"]);
     assert_notes(
         &conversion.notes,

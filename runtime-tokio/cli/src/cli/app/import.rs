@@ -29,6 +29,9 @@ pub(in crate::cli) struct Import {
     /// Also convert the services of this profile; may be repeated
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
+    /// Replicate data as `files`, for nodes that cannot have volumes
+    #[arg(long)]
+    files: bool,
     /// Only list the definitions and what they cannot express
     #[arg(long)]
     dry_run: bool,
@@ -58,6 +61,7 @@ fn convert(import: &Import, directory: &Path) -> Result<Conversion, Failure> {
     options.environment = file::environment();
     options.env_file.clone_from(&import.env_file);
     options.profiles.clone_from(&import.profile);
+    options.uses_files = import.files;
     options.project_variable = Some(PROJECT_VARIABLE.to_owned());
     // The directory may not exist yet, but then no `env_file` is relative to it.
     let validate =

@@ -33,6 +33,9 @@ pub(in crate::cli) struct Init {
     /// The program's SQLite database, to replicate it
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
+    /// The directory with the program's data, to replicate it as a volume
+    #[arg(long, value_name = "DIR")]
+    volume: Option<PathBuf>,
     /// The file to create; `-` prints the definition [default: NAME.toml]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -92,6 +95,7 @@ struct Program {
     arguments: Vec<String>,
     /// A relative path is a link in the artifact, which leads to the replicated file.
     database: Option<PathBuf>,
+    volume: Option<PathBuf>,
 }
 
 impl Program {
@@ -112,6 +116,7 @@ impl Program {
             path,
             arguments: arguments.iter().map(|it| place.argument(it)).collect(),
             database: init.database.as_ref().map(|it| place.shorten(it)),
+            volume: init.volume.as_ref().map(|it| place.shorten(it)),
         }
     }
 
@@ -138,22 +143,40 @@ fn to_text(path: &Path) -> Result<&str, Failure> {
         .ok_or_else(|| Failure::usage(format!("the path {} is not valid UTF-8", path.display())))
 }
 
+/// Returns the settings for the program's data, each with whether it is set and with its comment.
+fn data_settings(program: &Program) -> Result<Vec<(bool, String, &'static str)>, Failure> {
+    let quoted = |path: &Option<PathBuf>, example| {
+        to_text(path.as_deref().unwrap_or(Path::new(example))).map(toml::Value::from)
+    };
+    let (has_volume, has_database) = (program.volume.is_some(), program.database.is_some());
+    let volume = format!("volume.data = {{ path = {} }}", quoted(&program.volume, "uploads")?);
+    let database =
+        format!("database.main = {{ path = {} }}", quoted(&program.database, "main.db")?);
+    let mut settings = vec![
+        (has_volume, volume, "a replicated directory, for any program"),
+        (has_database, database, "SQLite: each commit is on 2 nodes"),
+    ];
+    if !has_volume && !has_database {
+        let about = "a site without data may run twice during a deploy";
+        settings.push((false, "overlap = true".to_owned(), about));
+    }
+    Ok(settings)
+}
+
 /// Returns the definition's text.
 fn render(init: &Init, program: &Program, has_host_name: bool) -> Result<String, Failure> {
-    let Init { name, port, database, .. } = init;
+    let Init { name, port, .. } = init;
     let mut command = program.arguments.clone();
     command.insert(0, to_text(&program.path)?.to_owned());
     let run = toml::Value::from(command);
     let artifact = program.artifact.as_deref().unwrap_or(Path::new("./build"));
     let artifact = toml::Value::from(to_text(artifact)?);
-    let file = program.database.as_deref().unwrap_or(Path::new("main.db"));
-    let file = toml::Value::from(to_text(file)?);
     let about_run = match program.path.starts_with(".") {
         true => "started in the artifact",
         false => "install this program on every node",
     };
     let number = port.map_or(8080, NonZeroU16::get);
-    let (has_port, has_database) = (port.is_some(), database.is_some());
+    let has_port = port.is_some();
     let address = "address = { ip = \"10.0.0.100/32\", interface = \"eth0\" }";
     // A name of digits would be an address.
     let is_number = name.as_str().bytes().all(|byte| byte.is_ascii_digit());
@@ -177,17 +200,16 @@ fn render(init: &Init, program: &Program, has_host_name: bool) -> Result<String,
         (has_host_name, host, about_host),
         (has_port, format!("ready = \"tcp:{number}\""), "health check; or an http:// URL"),
         (has_port, format!("service.{name} = {{ port = {number} }}"), "service discovery"),
-        (
-            has_database,
-            format!("database.main = {{ path = {file}, copies = 2 }}"),
-            "each commit is on 2 nodes",
-        ),
+    ];
+    let placement = [
         (true, "ttl = \"5s\"".to_owned(), "delay before a failover"),
         (false, address.to_owned(), "virtual IP that moves with it"),
         (false, "place = { need = [\"disk=ssd\"] }".to_owned(), "only nodes with this label"),
     ];
     let mut text = "# Start or update this application with `quorate deploy FILE`.\n".to_owned();
-    for (is_set, setting, comment) in settings {
+    for (is_set, setting, comment) in
+        settings.into_iter().chain(data_settings(program)?).chain(placement)
+    {
         let setting = if is_set { setting } else { format!("# {setting}") };
         text.push_str(&format!("{setting:<COMMENT_COLUMN$}  # {comment}\n"));
     }
@@ -206,6 +228,7 @@ mod tests {
             name: "shop".parse().unwrap(),
             port: NonZeroU16::new(port),
             database: database.map(PathBuf::from),
+            volume: None,
             output: None,
             command: command.iter().map(ToString::to_string).collect(),
         };
@@ -217,7 +240,7 @@ mod tests {
     fn the_definition_is_short_and_has_a_host_name_and_no_path_of_this_machine() {
         let text = init(80, Some("./data/shop.db"), &["/opt/shop/server", "-v"]).unwrap();
         let definition: Definition = toml::from_str(&text).unwrap();
-        assert_eq!(text.lines().count(), 14);
+        assert_eq!(text.lines().count(), 15);
         assert!(!text.contains("/opt") && definition.artifact.as_deref() == Some("."), "{text}");
         assert_eq!(definition.hostname.as_deref(), Some("shop"));
         assert_eq!(definition.run, ["./server", "-v"]);
@@ -233,6 +256,8 @@ mod tests {
         let definition: Definition = toml::from_str(&init(0, None, &command).unwrap()).unwrap();
         assert_eq!(definition.run, command);
         assert!(definition.database.is_empty() && definition.service.is_empty());
+        assert!(init(80, None, &command).unwrap().contains("\n# overlap = true "));
+        assert!(!init(80, Some("a.db"), &command).unwrap().contains("overlap"));
         assert!(init(0, Some("../shop.db"), &["sh"]).unwrap().contains("\"/opt/shop.db\""));
     }
 }
