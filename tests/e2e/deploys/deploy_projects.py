@@ -84,6 +84,8 @@ class Project(ABC):
             lines += ['env.DATABASE = "/data/main.db"']
         elif has_database:
             lines += ['database.main.path = "main.db"', 'env.DATABASE = "${QUORATE_DATABASE_MAIN}"']
+        else:
+            lines += ["overlap = true"]
         return [*lines, f'env.PORT = "{PORT}"', *self.settings]
 
     def write_version(self, number: int, fault: str | None, changes_schema: bool) -> None:

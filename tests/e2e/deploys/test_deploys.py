@@ -74,13 +74,13 @@ class Machines(unittest.TestCase):
         self.assertEqual([it for it in load.exchanges if it.status != 200], [])
         self.assertEqual(request(2, "GET", "/"), (200, version))
 
-    def test_versions_overlap_unless_the_definition_forbids_it(self) -> None:
+    def test_versions_overlap_only_if_the_definition_allows_it(self) -> None:
         self.assertEqual(self.deploy("one"), 0)
         with Load(2) as load:
-            self.assertEqual(self.deploy("two"), 0)
+            self.assertEqual(self.deploy("two", "overlap = true"), 0)
             self.site.settled()
             self.assertEqual(self.notes()[1], "two beside spare")
-            self.assertEqual(self.deploy("three", "overlap = false"), 0)
+            self.assertEqual(self.deploy("three"), 0)
         self.assert_served(load, "three")
         self.assertEqual(self.notes()[3:], ["three alone locked"])
 

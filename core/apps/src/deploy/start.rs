@@ -147,8 +147,8 @@ pub(super) fn is_placed_alike(old: &Definition, new: &Definition) -> bool {
     old.place == new.place && old.instances() == new.instances() && old.size == new.size
 }
 
-/// Returns whether a singleton's two versions may run at the same time. It must be a site, and have
-/// nothing that only the holder of its lock may use.
+/// Returns whether a singleton's two versions may run at the same time. It must ask for that, be a
+/// site, and have nothing that only the holder of its lock may use.
 pub(super) fn may_overlap(app: &App, next: &Definition) -> bool {
     let is_stateless = |it: &Definition| {
         let is_read_only = |text: &str| Mount::read(text).is_some_and(|it| it.is_read_only());
@@ -159,7 +159,7 @@ pub(super) fn may_overlap(app: &App, next: &Definition) -> bool {
             && it.mounts.iter().all(|text| is_read_only(text))
     };
     next.mode == Mode::Singleton
-        && next.overlap != Some(false)
+        && next.overlap == Some(true)
         && app.zone.is_none()
         && is_stateless(&app.definition)
         && is_stateless(next)

@@ -90,6 +90,7 @@ impl Deployment {
         };
         let http = format!(r#"{{"port":{},"host":"{}"}}"#, 8_000 + target as u16, definition.name);
         definition.http = Some(serde_json::from_str(&http).expect("the setting is valid"));
+        definition.overlap = Some(true);
         definition.env.insert(VERSION.into(), version.to_string());
         definition.env.extend(match flaw {
             Flaw::None => None,
