@@ -23,6 +23,7 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     crate::stack_ports::check(view, definition)?;
     crate::imported::check(view, definition)?;
     crate::data_paths::check(view, definition)?;
+    crate::commit_gate::check(view, definition)?;
     if definition.artifact.is_some()
         && view.app(&definition.name).is_some_and(|it| it.zone.is_some())
     {

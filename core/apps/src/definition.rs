@@ -200,8 +200,8 @@ pub struct Definition {
     /// How this version is tried when it replaces another, and rolled back if it fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Policy>,
-    /// Whether a deploy may start the new version of a site without data beside the old one. By default
-    /// it does.
+    /// Whether a deploy may start the new version of a site without data beside the old one, so that
+    /// both run at once. By default a singleton never runs twice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<bool>,
     /// The placement constraints.
@@ -268,6 +268,7 @@ impl Serialize for Definition {
 impl<'de> Deserialize<'de> for Definition {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Definition, D::Error> {
         let mut definition = Definition::deserialize(deserializer)?;
+        definition.migrate_copies();
         definition.add_archive();
         definition.add_image();
         definition.await_http_port();
@@ -284,7 +285,7 @@ pub struct Database {
     /// each node.
     pub path: String,
     /// The number of replicas, including the primary, that must store a commit before the program
-    /// sees it succeed.
+    /// sees it succeed. A cluster with fewer nodes uses those that it has, until more have joined.
     #[serde(default = "two")]
     pub copies: u32,
     /// The retention period for point-in-time restore. `0s` disables the history.

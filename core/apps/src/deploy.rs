@@ -85,6 +85,7 @@ impl Deploy {
             starts: false,
             earlier_release_ms: None,
             has_migrated: false,
+            is_strict: true,
             failure: None,
             rollback_failure: None,
         }

@@ -63,25 +63,40 @@ pub fn decide(
     let candidates = table.iter().filter(|node| all.keys().all(|other| has(other, node.0)));
     let creator =
         candidates.min_by_key(|it| (!has_files(it.0), archive.is_some() && !ran_last(it.0)));
-    let Some(settings) = all.get(database).filter(|_| is_new(database) && creator == Some(&Id(me)))
-    else {
+    let is_elsewhere = |node: &NodeId| !table.contains(&Id(*node));
+    let mut reporters = view.copies(app, database).map(|(node, _)| node).filter(is_elsewhere);
+    if let Some(holder) = reporters.find(|node| !is_absent(database, *node))
+        && view.synced(app, database).is_none()
+        && table.iter().all(|node| is_absent(database, node.0))
+    {
+        return Creation::MayBeOn(holder);
+    }
+    if !(all.contains_key(database) && is_new(database) && creator == Some(&Id(me))) {
         return Creation::Leave;
-    };
-    // Only the nodes in the table report their files. A file at an absolute path may predate Quorate
-    // on any other.
-    let unasked = || {
-        let eligible = explain(view, app).into_iter().filter(|it| it.score.is_some());
-        eligible.map(|it| it.node).find(|node| !table.contains(&Id(*node)))
-    };
+    }
+    let unasked = || eligible(view, app).find(|node| !is_absent(database, *node));
     let lacks_files = archive == Some(database) && !has_files(me);
-    let directories = record.definition.files.iter().filter(|_| lacks_files && !ran_last(me));
-    let is_absolute = directories.chain([&settings.path]).any(|path| path.starts_with('/'));
-    let with_files = table.iter().map(|id| id.0).find(|node| lacks_files && has_files(*node));
+    let mut reporters = view.copies(app, database).map(|(node, _)| node);
+    let with_files = reporters.find(|node| lacks_files && has_files(*node));
     // A restore has put the files on that node, which may since have become ineligible.
     let requested = record.moved.map(|it| it.to.0).filter(|node| !is_absent(database, *node));
     let restored = requested.filter(|_| all.keys().all(|it| view.synced(app, it).is_none()));
-    let unknown = unreachable.or(restored).or(with_files).or_else(|| is_absolute.then(unasked)?);
+    let unknown = unreachable.or(restored).or(with_files).or_else(unasked);
     unknown.map_or(Creation::Create, Creation::MayBeOn)
+}
+
+/// Returns whether node `me` must report what it has of `app`, even if that is placed elsewhere: a database
+/// has never been used, and could be on any node that may run the application.
+#[must_use]
+pub fn is_asked(view: &View, app: &Name, me: NodeId) -> bool {
+    let mut databases = view.app(app).into_iter().flat_map(|it| it.definition.database.keys());
+    databases.any(|it| view.synced(app, it).is_none())
+        && !view.table(app).is_empty()
+        && eligible(view, app).any(|node| node == me)
+}
+
+fn eligible(view: &View, app: &Name) -> impl Iterator<Item = NodeId> {
+    explain(view, app).into_iter().filter(|it| it.score.is_some()).map(|it| it.node)
 }
 
 #[cfg(test)]
@@ -162,11 +177,21 @@ mod tests {
         }
         let (mut view, of) = (cluster(3, ""), (&name("shop"), &name("a")));
         assert_eq!(decide(&view, of, node(0), Some(node(4))), Creation::MayBeOn(node(4)));
-        let synced = Synced { token: 1, primary: Id(node(0)), members: [Id(node(0))].into() };
+        let synced = Synced::new(1, Id(node(0)), [Id(node(0))].into());
         put(&mut view, &Key::Database(name("shop"), name("a")), &encode(&synced));
         assert!(creators(&view, "a").is_empty(), "a lost database is not replaced");
+    }
 
-        assert_eq!(decide(&cluster(4, "/srv/"), of, node(0), None), Creation::MayBeOn(node(3)));
-        assert_eq!(creators(&cluster(4, ""), "a"), [0]);
+    #[test]
+    fn every_eligible_node_is_asked() {
+        for directory in ["/srv/", ""] {
+            let (mut view, of) = (cluster(4, directory), (&name("shop"), &name("a")));
+            assert!(is_asked(&view, of.0, node(3)) && !is_asked(&view, of.0, node(4)));
+            assert_eq!(decide(&view, of, node(0), None), Creation::MayBeOn(node(3)));
+            report(&mut view, "a", 3, b"{}");
+            assert_eq!(decide(&view, of, node(0), None), Creation::MayBeOn(node(3)));
+            report(&mut view, "a", 3, ABSENT);
+            assert_eq!(creators(&view, "a"), [0]);
+        }
     }
 }

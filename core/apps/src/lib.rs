@@ -41,9 +41,12 @@ pub mod backend;
 pub mod change;
 pub mod checks;
 mod commands;
+#[doc(hidden)]
+pub mod commit_gate;
 pub mod confinement;
 #[doc(hidden)]
 pub mod container_user;
+pub mod copies;
 #[doc(hidden)]
 pub mod data_paths;
 pub mod definition;

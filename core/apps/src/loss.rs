@@ -1,4 +1,4 @@
-//! What a failover can lose by design. It follows from the definition alone, so it is no warning.
+//! What a failover can lose by design. It follows from the settings alone, so it is no warning.
 
 use alloc::string::String;
 use alloc::vec;
@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::definition::Definition;
-use crate::record::App;
+use crate::record::{App, View};
 use crate::volumes::SyncReplies;
 use crate::words::{Name, Span};
 
@@ -61,7 +61,7 @@ impl Loss {
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const ALONE: &str = "that only the primary has, if its disk is lost (`copies = 1`)";
+        const ALONE: &str = "that only the primary has, if its disk is lost (`copies = 1`, or a cluster of one node)";
         match self {
             Loss::Nothing => f.write_str("no acknowledged commit"),
             Loss::Everything => f.write_str(
@@ -98,8 +98,12 @@ impl App {
     /// Returns what a failover can lose while the application has no warning. It is never empty.
     #[doc(hidden)]
     #[must_use]
-    pub fn failover_losses(&self) -> Vec<Loss> {
-        losses(&self.definition, self.zone.is_some())
+    pub fn failover_losses(&self, view: &View) -> Vec<Loss> {
+        let mut definition = self.definition.clone();
+        for (name, database) in &mut definition.database {
+            database.copies = view.required_copies(&self.definition.name, name);
+        }
+        losses(&definition, self.zone.is_some())
     }
 }
 

@@ -522,6 +522,9 @@ impl<'a> Planner<'a> {
         {
             bar(true, format_args!("it cannot have volumes, because {why}"));
         }
+        if let Some(why) = self.view.gate_obstacle(node.id, definition) {
+            bar(true, format_args!("it cannot have the commit gate: {why}"));
+        }
         let named = rules.named.as_ref().is_none_or(|named| named.contains(&node.id));
         bar(!named, format_args!("it is not listed in the definition's `place.nodes`"));
         for (other, nodes) in &rules.beside {

@@ -185,6 +185,17 @@ pub struct Synced {
     pub primary: Id,
     /// The in-sync replicas, including the primary.
     pub members: BTreeSet<Id>,
+    /// The most replicas that a commit needs, whatever the definition says. See [`copies`](crate::copies).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_copies: Option<u32>,
+}
+
+impl Synced {
+    /// Returns a set that has no limit on `copies` until its next primary writes it.
+    #[must_use]
+    pub fn new(token: u64, primary: Id, members: BTreeSet<Id>) -> Synced {
+        Synced { token, primary, members, max_copies: None }
+    }
 }
 
 /// The status of a node's replica of a database.

@@ -149,16 +149,16 @@ pub fn may_extract(view: &View, app: &Name, me: NodeId) -> bool {
 #[must_use]
 pub fn are_complete_where_placed(view: &View, app: &Name) -> bool {
     let table = view.table(app);
-    let mut databases = view.app(app).into_iter().flat_map(|it| &it.definition.database);
+    let mut databases = view.app(app).into_iter().flat_map(|it| it.definition.database.keys());
     let is_settled = |node: &Id| {
         let report = view.report(app, node.0);
         report.is_some_and(|it| it.state == State::Ready || it.priority.is_some())
     };
     table.len() > STANDBYS
         && table.iter().all(is_settled)
-        && databases.all(|(name, database)| {
+        && databases.all(|name| {
             let replicas = Replicas::of(view, app, name);
-            table.len() > database.copies as usize
+            table.len() > view.required_copies(app, name) as usize
                 && table.iter().all(|node| replicas.is_complete_on(node.0))
         })
 }
@@ -177,7 +177,7 @@ pub(crate) fn are_last_leaving(view: &View, app: &Name, most_up: usize) -> bool 
         // A node that has failed takes its reports with it.
         let is_leaving = |node: NodeId| !view.is_up(node) && replicas.report(node).is_some();
         let staying = replicas.in_sync().filter(|node| view.is_up(*node)).count();
-        replicas.in_sync().any(is_leaving) && staying < definition.database[name].copies as usize
+        replicas.in_sync().any(is_leaving) && staying < view.required_copies(app, name) as usize
     })
 }
 
@@ -335,7 +335,7 @@ mod tests {
         let mut definition = Definition::new(app.clone(), ["/opt/shop".into()].into());
         for (name, set) in databases.into_iter().zip(sets) {
             let members = (0..3).filter(|it| set >> it & 1 == 1).map(|it| Id(NODES[it])).collect();
-            let synced = Synced { token: 1, primary: Id(NODES[0]), members };
+            let synced = Synced::new(1, Id(NODES[0]), members);
             put(Key::Database(app.clone(), name.clone()), &encode(&synced));
             let path = alloc::format!("{name}.db");
             definition.database.insert(name, Database { path, copies: 2, keep: Span(0) });
@@ -402,7 +402,7 @@ mod tests {
         // While that node is down, the restore is accepted, and the status then names the remedy.
         view.take(Key::Up(first).text().as_bytes(), None);
         assert_eq!(better_node_for_restore(&view, &app, a, second), None);
-        let synced = Synced { token: 1, primary: Id(second), members: [Id(second)].into() };
+        let synced = Synced::new(1, Id(second), [Id(second)].into());
         put(&mut view, set_key(a), &encode(&synced));
         put(&mut view, Key::Up(first), b"{}");
         put(&mut view, Key::Copy(app.clone(), b.clone(), first), b"{}");
@@ -461,7 +461,7 @@ mod tests {
         let report = || Key::Copy(app.clone(), archive.clone(), NODES[1]);
         let of = |nodes: &[NodeId]| {
             let members = nodes.iter().copied().map(Id).collect();
-            encode(&Synced { token: 1, primary: Id(NODES[0]), members })
+            encode(&Synced::new(1, Id(NODES[0]), members))
         };
         assert!(!put(Key::App(app.clone()), &encode(&record)));
         assert!(!put(set(), &of(&NODES)), "it has not reported yet");
@@ -484,7 +484,7 @@ mod tests {
         };
         let table = Table { nodes: [Id(me), Id(other)].into(), ..Table::default() };
         assert_eq!(put(Key::Table(app.clone()), &encode(&table)), (false, false));
-        let synced = Synced { token: 1, primary: Id(me), members: [Id(me), Id(other)].into() };
+        let synced = Synced::new(1, Id(me), [Id(me), Id(other)].into());
         assert_eq!(put(Key::Database(app.clone(), main.clone()), &encode(&synced)), (false, false));
         let report = |node| Key::Copy(app.clone(), main.clone(), node);
         assert_eq!(put(report(me), br#"{"lost":true,"edited":true}"#), (false, false));

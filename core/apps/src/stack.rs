@@ -30,8 +30,6 @@ pub const FEATURE: &str = "stacks";
 pub const VOLUME: &str = "stack";
 /// The name under which Compose's own output is kept, beside that of the jobs.
 pub const OUTPUT_NAME: &str = "compose";
-/// The entry of `options` that marks a volume which has one copy only because the cluster has one node.
-pub const SINGLE_COPY: &str = "single_copy";
 /// Maximum number of services in a stack.
 pub const MAX_SERVICES: usize = 128;
 /// Maximum number of ports that a stack publishes.

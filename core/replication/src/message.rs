@@ -28,6 +28,8 @@ pub struct Registered {
     pub revision: u64,
     /// The entry, or `None` if it has never been written.
     pub in_sync: Option<InSync>,
+    /// The entry's limit on [`Config::copies`](crate::Config::copies), for a cluster with fewer nodes.
+    pub max_copies: Option<u32>,
 }
 
 /// A message between replicas.

@@ -174,7 +174,7 @@ impl Replication {
     /// Returns whether the configuration allows commits with this number of replicas.
     fn is_enough(&self, copies: usize) -> bool {
         bug!(fewer_copies_will_do => return true);
-        copies >= self.config.copies || self.config.alone
+        copies >= self.required_copies() || self.config.alone
     }
 
     /// Reports newly durable commits, and adds a replica that has caught up to the in-sync set.
@@ -214,7 +214,7 @@ impl Replication {
         }
         let short = waits && !enough;
         if core::mem::replace(&mut primary.short, short) != short && short {
-            step.fx.emit_now(Event::Short { have, want: self.config.copies });
+            step.fx.emit_now(Event::Short { have, want: self.required_copies() });
         }
         self.add(step);
     }
@@ -316,7 +316,7 @@ impl Replication {
             && primary.stuck_at.replace(durable) != Some(durable)
         {
             // Emit at once, like the `Durable` event that clears it, so that the two stay in order.
-            step.fx.emit_now(Event::Short { have, want: self.config.copies });
+            step.fx.emit_now(Event::Short { have, want: self.required_copies() });
         }
     }
 

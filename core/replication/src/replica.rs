@@ -127,6 +127,12 @@ impl Replication {
         self.role != Role::Copy
     }
 
+    /// Returns the number of replicas that a commit needs under the last known registry entry.
+    #[must_use]
+    pub fn required_copies(&self) -> usize {
+        self.config.copies.min(self.registered.max_copies.map_or(usize::MAX, |it| it as usize))
+    }
+
     /// On the primary, returns the number of in-sync replicas, excluding those that are fetching a
     /// full state.
     ///

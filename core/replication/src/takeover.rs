@@ -279,7 +279,11 @@ mod tests {
         let (stand, body) = (theirs.stand(), Bytes::new());
         let inputs = Vec::from([
             Input::Link { peer: OTHER, up: true },
-            Input::Command(Command::Registered(Registered { revision: 9, in_sync })),
+            Input::Command(Command::Registered(Registered {
+                revision: 9,
+                in_sync,
+                max_copies: None,
+            })),
             Input::Command(Command::Lead(9)),
             Input::Message { from: OTHER, message: Message::Stands { token: 9, stand } },
             Input::Command(Command::Fetched {

@@ -4,7 +4,9 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quorate_apps::copies::next_limit;
 use quorate_apps::definition::Definition;
+use quorate_apps::first_start;
 use quorate_apps::record::{CopyReport, Key, State, Synced, View, encode};
 use quorate_apps::replicas::{Replicas, STALLED, are_complete_where_placed};
 use quorate_apps::words::{Id, Name};
@@ -27,8 +29,12 @@ const HEAD_START_MS: u64 = 5_000;
 
 /// Converts the registry's item for an in-sync set.
 pub(crate) fn registered(item: Option<&Item>) -> Registered {
-    let synced = item.and_then(|item| serde_json::from_slice(&item.value).ok());
-    Registered { revision: item.map_or(0, |item| item.mod_revision), in_sync: synced.map(in_sync) }
+    let synced: Option<Synced> = item.and_then(|item| serde_json::from_slice(&item.value).ok());
+    Registered {
+        revision: item.map_or(0, |item| item.mod_revision),
+        max_copies: synced.as_ref().and_then(|it| it.max_copies),
+        in_sync: synced.map(in_sync),
+    }
 }
 
 /// Returns whether the replicas of application `name` belong on node `me`.
@@ -41,7 +47,8 @@ pub(crate) fn are_wanted(view: &View, name: &Name, me: NodeId) -> bool {
     databases.peek().is_some()
         && (app.has_copies() || is_at_work)
         && (view.table(name).contains(&Id(me))
-            || databases.any(|of| Replicas::of(view, name, of).is_in_sync(me)))
+            || databases.any(|of| Replicas::of(view, name, of).is_in_sync(me))
+            || first_start::is_asked(view, name, me))
 }
 
 /// Why a program's commits cannot be acknowledged.
@@ -86,6 +93,8 @@ struct Replica {
     context: Option<ReplicaContext>,
     /// The revision of the last in-sync set that was passed on from the mirror.
     revision: Option<u64>,
+    /// The highest revision that was passed on, with its limit on `copies`.
+    limit: (u64, Option<u32>),
     /// The highest fencing token of the in-sync sets that were passed on.
     token: u64,
     /// The opening and serial number of the last write request that was started.
@@ -97,6 +106,22 @@ struct Replica {
     report: Option<Vec<u8>>,
 }
 
+/// What the limit on `copies` depends on.
+#[derive(Clone, Copy, Debug)]
+struct Cluster<'a> {
+    view: &'a View,
+    size: Option<usize>,
+}
+
+impl Cluster<'_> {
+    /// Returns the record of `set`, which replaces one with the limit `previous`.
+    fn record(self, app: &Name, set: &InSync, previous: Option<u32>) -> Synced {
+        let members = set.members.iter().copied().map(Id).collect();
+        let max_copies = next_limit(self.view, app, &members, previous, self.size);
+        Synced { token: set.token, primary: Id(set.primary), members, max_copies }
+    }
+}
+
 /// A compare-and-swap of the in-sync set, followed by a read of whatever is there afterwards.
 #[derive(Clone, Copy, Debug)]
 enum SetWrite {
@@ -105,12 +130,10 @@ enum SetWrite {
 }
 
 impl SetWrite {
-    fn start(io: &mut Io<'_>, name: &Name, set: &InSync, revision: u64) -> SetWrite {
+    fn start(io: &mut Io<'_>, name: &Name, set: &Synced, revision: u64) -> SetWrite {
         let key = Key::Database(io.app.clone(), name.clone());
-        let members = set.members.iter().copied().map(Id).collect();
-        let synced = Synced { token: set.token, primary: Id(set.primary), members };
         let fence = Fence { name: Key::App(io.app.clone()).text().into(), token: set.token };
-        let ticket = io.port.change(put(&key, &synced, revision, Some(fence)));
+        let ticket = io.port.change(put(&key, set, revision, Some(fence)));
         SetWrite::Writing { ticket, members: set.members.len() }
     }
 }
@@ -201,7 +224,11 @@ impl Databases {
                 || (replica.probe.is_isolated()
                     || replica.probe.is_full()
                     || replica.probe.is_too_slow())
-                    && standbys() >= self.definition.database[name].copies as usize
+                    && standbys()
+                        >= self.definition.database[name]
+                            .copies
+                            .min(replica.limit.1.unwrap_or(u32::MAX))
+                            as usize
         })
     }
 
@@ -250,9 +277,11 @@ impl Databases {
                     !(replica.probe.warning().is_some() && runs_elsewhere(view, app, name, me))
                 })
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
-            replica.poll_write(io, name, lowest_token);
+            let cluster = Cluster { view, size: shared.cluster_size };
+            replica.poll_write(io, cluster, name, lowest_token);
             if let Some(set) = set.filter(|_| is_new) {
-                replica.remove_surplus(io, view, name, set);
+                replica.remove_surplus(io, cluster, name, set);
+                replica.raise_limit(io, cluster, name, set);
             }
             replica.poll_start_over(io, name, &others);
         }
@@ -336,11 +365,18 @@ impl Replica {
     /// Passes an in-sync set from the registry to the replication machine.
     fn register(&mut self, io: &mut Io<'_>, name: &Name, set: Registered) {
         self.token = self.token.max(set.in_sync.as_ref().map_or(0, |set| set.token));
+        self.limit = self.limit.max((set.revision, set.max_copies));
         io.events.push(Event::Register(io.app.clone(), name.clone(), set));
     }
 
     /// Writes each in-sync set that the replication machine requests.
-    fn poll_write(&mut self, io: &mut Io<'_>, name: &Name, lowest_token: u64) {
+    fn poll_write(
+        &mut self,
+        io: &mut Io<'_>,
+        cluster: Cluster<'_>,
+        name: &Name,
+        lowest_token: u64,
+    ) {
         let key = || Key::Database(io.app.clone(), name.clone());
         match self.write {
             None => {
@@ -357,7 +393,8 @@ impl Replica {
                 if self.last_write.replace((*opening, *serial)) == Some((*opening, *serial)) {
                     return;
                 }
-                self.write = Some(SetWrite::start(io, name, set, *revision));
+                let record = cluster.record(io.app, set, self.limit.1);
+                self.write = Some(SetWrite::start(io, name, &record, *revision));
             }
             Some(SetWrite::Writing { ticket, members }) => {
                 let Some(answer) = io.port.answer(ticket) else { return };
@@ -376,7 +413,14 @@ impl Replica {
     }
 
     /// On the primary, takes the nodes on which the application is no longer placed out of the in-sync set.
-    fn remove_surplus(&mut self, io: &mut Io<'_>, view: &View, name: &Name, current: &Registered) {
+    fn remove_surplus(
+        &mut self,
+        io: &mut Io<'_>,
+        cluster: Cluster<'_>,
+        name: &Name,
+        current: &Registered,
+    ) {
+        let view = cluster.view;
         let is_placed = |node: &NodeId| view.table(io.app).contains(&Id(*node));
         let own = view.report(io.app, io.me()).filter(|it| it.state == State::Ready);
         if let Some(set) = &current.in_sync
@@ -388,8 +432,25 @@ impl Replica {
             && are_complete_where_placed(view, io.app)
         {
             let members = set.members.iter().copied().filter(is_placed).collect();
-            let rest = InSync { members, ..*set };
+            let rest = cluster.record(io.app, &InSync { members, ..*set }, current.max_copies);
             self.write = Some(SetWrite::start(io, name, &rest, current.revision));
+        }
+    }
+
+    /// On the primary, raises the limit of a set whose members have not changed, as when a drained node stays.
+    fn raise_limit(
+        &mut self,
+        io: &mut Io<'_>,
+        cluster: Cluster<'_>,
+        name: &Name,
+        current: &Registered,
+    ) {
+        let token = cluster.view.report(io.app, io.me()).and_then(|it| it.token);
+        let is_own = |set: &&InSync| Some(set.token) == token && set.primary == io.me();
+        let Some(set) = current.in_sync.as_ref().filter(is_own) else { return };
+        let record = cluster.record(io.app, set, current.max_copies);
+        if self.write.is_none() && record.max_copies != current.max_copies {
+            self.write = Some(SetWrite::start(io, name, &record, current.revision));
         }
     }
 
@@ -413,10 +474,10 @@ impl Replica {
             StartOver::ReadingSet { get, app_created } => {
                 let Some(set) = get.poll(io.port) else { return };
                 let leftover = set.ok().flatten().filter(|set| is_left_over(set, app_created));
-                let Registered { revision, in_sync } = registered(leftover.as_ref());
+                let Registered { revision, in_sync, .. } = registered(leftover.as_ref());
                 in_sync.map(|InSync { token, .. }| {
                     let me = Id(io.port.me());
-                    let synced = Synced { token, primary: me, members: [me].into() };
+                    let synced = Synced::new(token, me, [me].into());
                     StartOver::Writing(io.port.change(put(&key(), &synced, revision, None)))
                 })
             }
@@ -449,7 +510,12 @@ mod tests {
             let (port, decoded) = (&mut Port::new(me, 0), &mut Decoded::default());
             let (finished, events) = (&mut None, &mut Vec::new());
             let io = &mut Io { port, app: &name, decoded, wall_ms: 0, finished, events };
-            replica.poll_write(io, &name, lowest_token);
+            replica.poll_write(
+                io,
+                Cluster { view: &View::default(), size: None },
+                &name,
+                lowest_token,
+            );
             !port.take_calls().is_empty()
         };
         assert_eq!([writes(6, 6), writes(7, 6), writes(7, 7)], [true, false, true]);

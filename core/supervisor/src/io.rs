@@ -36,6 +36,8 @@ pub(crate) struct Shared<'a> {
     /// Whether `view` is that of a cluster. Otherwise it says nothing about which applications exist.
     pub(crate) is_loaded: bool,
     pub(crate) cluster: Option<ClusterId>,
+    /// The number of its members, once the host has reported that.
+    pub(crate) cluster_size: Option<usize>,
     pub(crate) addresses: &'a BTreeMap<NodeId, String>,
     pub(crate) presence: &'a mut Session,
     pub(crate) to_agent: &'a mut VecDeque<agent::Command>,

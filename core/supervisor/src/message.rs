@@ -72,6 +72,8 @@ pub enum Command {
     Stop,
     /// Like `Stop`, but without waiting for the programs or their data, on this node or another.
     ForceStop,
+    /// The number of the cluster's members, whether or not they are up. Repeated after each [`Event::Open`].
+    ClusterSize(usize),
 }
 
 /// A request from the supervisor to its host.

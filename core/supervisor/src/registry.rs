@@ -24,7 +24,7 @@ const MAX_ATTEMPTS: u32 = 5;
 
 /// Converts the record of an in-sync set to the form that the replication machine uses.
 #[must_use]
-pub fn in_sync(Synced { token, primary, members }: Synced) -> InSync {
+pub fn in_sync(Synced { token, primary, members, .. }: Synced) -> InSync {
     InSync { token, primary: primary.0, members: members.into_iter().map(|id| id.0).collect() }
 }
 
@@ -43,7 +43,7 @@ pub fn write_app(app: &App, previous: u64, first: Option<NodeId>) -> Command {
     let name = &app.definition.name;
     let mut then = Vec::new();
     if let Some(first) = first.map(Id) {
-        let synced = encode(&Synced { token: 0, primary: first, members: [first].into() });
+        let synced = encode(&Synced::new(0, first, [first].into()));
         let keys = app.definition.database.keys().map(|of| Key::Database(name.clone(), of.clone()));
         then.extend(keys.map(|key| put(&key, synced.clone())));
     }

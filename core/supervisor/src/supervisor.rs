@@ -70,6 +70,7 @@ pub struct Supervisor {
     ranges: SortedMap<u64, Name>,
     last_range: u64,
     cluster: Option<ClusterId>,
+    cluster_size: Option<usize>,
     addresses: BTreeMap<NodeId, String>,
     shutdown: Option<Shutdown>,
     is_forced: bool,
@@ -139,6 +140,7 @@ impl Supervisor {
             ranges: SortedMap::new(),
             last_range: 0,
             cluster: None,
+            cluster_size: None,
             addresses: BTreeMap::new(),
             shutdown: None,
             is_forced: false,
@@ -181,6 +183,7 @@ impl Supervisor {
             view_version: self.view_version,
             is_loaded: self.mirror.is_loaded,
             cluster: self.cluster,
+            cluster_size: self.cluster_size,
             addresses: &self.addresses,
             presence: &mut self.presence,
             to_agent: &mut step.to_agent,
@@ -257,6 +260,11 @@ impl Supervisor {
             Command::Membership(cluster) => {
                 self.cluster = cluster;
                 return self.mirror.on_membership(&mut self.port, cluster.is_some());
+            }
+            Command::ClusterSize(size) => {
+                self.cluster_size = Some(size);
+                self.view_version += 1;
+                return self.poll_applications(step, |_| true);
             }
             Command::Addresses(addresses) => return self.addresses = addresses,
             Command::Agent(command) => return step.to_agent.push_back(command),

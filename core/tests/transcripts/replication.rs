@@ -27,8 +27,11 @@ impl Host for ReplicaHost {
         match event {
             Event::Write { revision, in_sync } if stage.host.cut_off != Some(n) => {
                 if stage.host.registered.revision == revision {
-                    stage.host.registered =
-                        Registered { revision: revision + 1, in_sync: Some(in_sync) };
+                    stage.host.registered = Registered {
+                        revision: revision + 1,
+                        in_sync: Some(in_sync),
+                        max_copies: None,
+                    };
                 }
                 stage.all().for_each(|n| deliver_registry(stage, n));
             }

@@ -26,7 +26,8 @@ impl Registry {
     fn apply_writes(&mut self, now: SimTime) {
         for (_, revision, set) in self.writes.extract_if(.., |(at, ..)| *at <= now) {
             if revision == self.entry.revision {
-                self.entry = Registered { revision: revision + 1, in_sync: Some(set) };
+                self.entry =
+                    Registered { revision: revision + 1, in_sync: Some(set), max_copies: None };
             }
         }
     }

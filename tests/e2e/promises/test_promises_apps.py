@@ -272,12 +272,17 @@ for verb, partition, *_ in map(str.split, ring.makefile()):
         self.assertNotIn("orders.standby", logs["c"].read_text())
         self.assertNotIn(b":8765", zones["c"].attempt("service", "find", "web").stdout)
 
-    def test_without_the_commit_gate_commits_are_replicated_with_a_warning(self) -> None:
+    def test_without_the_commit_gate_only_max_lag_lets_a_database_start(self) -> None:
         nodes = [self.node(name, "--apps", wrapper=[sys.executable, "-c", WITHOUT_SECCOMP]) for name in "abc"]
         form_cluster(nodes)
         commit = f"{SQL} \"BEGIN; CREATE TABLE IF NOT EXISTS t (x); INSERT INTO t VALUES ('$QUORATE_NODE'); COMMIT\""
         script = f"echo $QUORATE_NODE start >> {self.events}; while sleep .5; do {commit}; done"
-        self.apply(nodes[0], f"run = {shell(script)}", 'database.main.path = "main.db"')
+        lines = [f"run = {shell(script)}", 'database.main.path = "main.db"']
+        definition = self.directory / "strict.toml"
+        definition.write_text("\n".join(['name = "shop"', *lines]))
+        retry(lambda: self.assertIn(b"max_lag", nodes[0].attempt("deploy", "--dry-run", definition).stderr))
+        self.assertNotEqual(nodes[0].attempt("deploy", definition).returncode, 0)
+        self.apply(nodes[0], *lines, 'max_lag = "1s"')
         first = self.await_event("start")[0]
         primary, survivor, _ = sorted(nodes, key=lambda it: it.id != first)
         retry(lambda: self.assertIn("the writer did not wait", str(status(primary))))

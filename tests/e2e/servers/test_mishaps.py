@@ -146,7 +146,7 @@ class Mishaps(ServersCase):
         self.interrupt(b"uploading", "setup", "root@s1")
         self.quorate("setup", "root@s1")
         (servers.laptop / "notes.toml").write_text(NOTES)
-        self.assertIn("one copy", self.quorate("deploy"))
+        self.quorate("deploy")
         self.quorate("app", "exec", "notes", "--", "sh", "-c", "echo kept >/srv/notes/a; sync /srv/notes/a")
         self.interrupt(b"root@s2: it is a voter", "setup", "root@s2", "root@s3")
         self.assertIn("has 3 servers", self.quorate("setup", "root@s2", "root@s3"))

@@ -140,7 +140,7 @@ class FromALaptop(ServersCase):
         print(f"a change of one line in an image of {len(large):,} bytes: {sent:,} bytes", flush=True)
         self.assertLess(sent, 10**7)
 
-        self.assertIn("second copy", self.quorate("setup", "ada@s2", "ada@s3"))
+        self.quorate("setup", "ada@s2", "ada@s3")
         self.settle("site", 2)
         self.assertIn("each fsync needs 2 replicas", self.quorate("app", "status", "site"))
         self.assertIn("nothing to deploy", self.quorate("deploy", cwd=project))

@@ -380,7 +380,7 @@ fn a_database_without_a_primary_starts_where_an_in_sync_replica_is() {
         app.definition.database.insert(name("main"), main);
     });
     let members = [Id(node(4)), Id(node(5))];
-    let synced = Synced { token: 1, primary: members[0], members: members.into() };
+    let synced = Synced::new(1, members[0], members.into());
     let key = Key::Database(name("shop"), name("main")).text();
     view.take(key.as_bytes(), Some(&encode(&synced)));
     view.apply_plan(Allowance::ALL);

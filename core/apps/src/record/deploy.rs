@@ -49,6 +49,9 @@ pub struct Deploy {
     /// Whether its release command has run, with or without success. It is set at the end.
     #[serde(default)]
     pub has_migrated: bool,
+    /// Whether data that cannot be replicated is refused. In a record of 0.3.0 it is not.
+    #[serde(default)]
+    pub(crate) is_strict: bool,
     /// Why it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Cause>,

@@ -296,6 +296,11 @@ impl View {
         !self.up.is_empty() || !self.features.is_empty()
     }
 
+    /// Returns the nodes that run applications, or would run a first one. A node may appear twice.
+    pub(crate) fn running_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.up.iter().chain(self.features.keys()).copied()
+    }
+
     /// Counts the nodes that would run a first application as up. Until there is one, they do not
     /// report that themselves.
     #[doc(hidden)]

@@ -62,7 +62,7 @@ pub async fn become_only_replica<C: Connection>(
     fence: Fence,
 ) -> Result<(), ClusterError> {
     let me = Id(registry.cluster().me());
-    let set = Synced { token: fence.token, primary: me, members: [me].into() };
+    let set = Synced::new(fence.token, me, [me].into());
     let key = Key::Database(name.clone(), database.clone()).text();
     let condition = Condition::Fence(fence);
     bug!(offline_restore_is_not_fenced => let condition = Condition::Always);

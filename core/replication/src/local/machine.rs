@@ -263,7 +263,7 @@ mod tests {
         };
         let in_sync = submit(Command::Lead(7)).write.map(|(_, set)| set);
         assert_eq!(Wait::Lead(7).poll(&submit(Command::Lead(7))), None);
-        submit(Command::Registered(Registered { revision: 1, in_sync }));
+        submit(Command::Registered(Registered { revision: 1, in_sync, max_copies: None }));
         let repeated = submit(Command::Lead(7));
         assert_eq!(Wait::Lead(7).poll(&repeated), Some(Ok(())));
         assert_eq!(Wait::Commit(0).poll(&repeated), Some(Ok(())));

@@ -157,7 +157,9 @@ impl Query {
             }
             Query::LastChange => Step::File(FileJob::CatchUp(copy.stand())),
             Query::HasCopies(token) => {
-                if copy.writes_under() != Some(token) || copy.ready_copies() >= copy.config.copies {
+                if copy.writes_under() != Some(token)
+                    || copy.ready_copies() >= copy.required_copies()
+                {
                     return Step::Done(Ok(()));
                 }
                 Step::Sleep(Box::new(Step::Query(self)))

@@ -22,7 +22,7 @@ fn primary() -> Replication {
     primary.peers.insert(OTHER, Peer { acked: Some(0), ..Peer::default() });
     primary.state.promised = 1;
     let in_sync = InSync { token: 1, primary: ME, members };
-    primary.registered = Registered { revision: 1, in_sync: Some(in_sync) };
+    primary.registered = Registered { revision: 1, in_sync: Some(in_sync), max_copies: None };
     primary
 }
 

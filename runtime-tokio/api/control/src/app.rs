@@ -3,6 +3,7 @@
 
 mod apply;
 mod artifacts;
+mod copies;
 mod deployment;
 mod deploys;
 mod exec;
@@ -88,6 +89,7 @@ async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
     let hosted = apps.hosted;
     match request {
         AppAsk::Apply { definition } => boxed(|| apps.apply(*definition)).await,
+        AppAsk::LimitCopies { nodes } => apps.limit_copies(nodes).await,
         AppAsk::Renew { name } => apps.renew(&name).await,
         AppAsk::Deploy { definition, origin, expected, dry_run } => {
             boxed(|| apps.deploy(*definition, None, origin, expected, dry_run)).await
@@ -329,7 +331,8 @@ impl Apps<'_> {
         for (app_name, app) in
             view.apps().filter(|(app_name, _)| name.is_none_or(|name| name == *app_name))
         {
-            let doc = local_app_status(app_name, app, self.hosted.node.id(), here.get(app_name));
+            let doc =
+                local_app_status(&view, app_name, app, self.hosted.node.id(), here.get(app_name));
             self.send(AppAnswer::App(Box::new(doc))).await?;
         }
         Ok(())

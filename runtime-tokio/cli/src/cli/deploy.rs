@@ -15,14 +15,13 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 use tokio::time::{Instant, sleep};
 
-use super::app::artifact::{HiddenData, Packed};
+use super::app::artifact::Packed;
 use super::app::print::plain;
 use super::app::{file, wrap_request};
 use super::app_requests::definition_of;
 use super::ask::{ask, load_aliases};
 use super::output::{Output, note};
 use super::remote::{images, link};
-use super::single_node::{has_copies, needs_one_copy, set_copies};
 use super::text::utc;
 
 /// How long to wait for the node or the cluster to answer again.
@@ -60,21 +59,13 @@ async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure>
 
 /// Uploads the artifact of the definition at `path`, and returns its name and the request.
 async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAsk), Failure> {
-    let mut definition = file::read(path)?;
+    let definition = file::read(path)?;
     let name = definition.name.clone();
-    let earlier = definition_of(data, &name).await?;
-    let is_single = has_copies(&definition) && needs_one_copy(data, earlier.as_ref()).await?;
-    if is_single {
-        set_copies(&mut definition, 1);
-    }
     // Packing and uploading take time, in which a later command may deploy a later version.
     let expected = Some(latest_number(data, &name).await?);
     let origin = origin::of(path);
     send_image(data, &definition).await?;
-    let packed = Packed::of(definition, path, HiddenData::Refuse)?;
-    if is_single {
-        note("note: the cluster has one node, so the data has one copy");
-    }
+    let packed = Packed::of(definition, path)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     Ok((name, AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run }))
 }

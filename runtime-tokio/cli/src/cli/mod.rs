@@ -65,7 +65,6 @@ mod settings;
 mod shell;
 mod signals;
 mod sim;
-mod single_node;
 mod snapshot;
 mod stops;
 mod store;

@@ -446,15 +446,9 @@ async fn database_problems_are_reported_and_block_the_start() {
     node.run(&["app", "apply", &definition(home.path(), 2)]).ok();
     let contains = |what: &'static str| move |shop: &Json| shop.to_string().contains(what);
     node.until_shop("it is no database", contains("is not an SQLite database")).await;
-    python(TABLE, &proper);
-    fs::rename(proper, database).unwrap();
-    node.until_shop(
-        "it has no other copy",
-        contains("the program is waiting to start: 1 of 2 replicas"),
-    )
-    .await;
     assert!(node.run(&["app", "status", "shop"]).refused(1).contains("needs attention"));
     assert!(read(&notes).acknowledged.is_empty());
-    node.run(&["app", "apply", &definition(home.path(), 1)]).ok();
-    until(&notes, &nodes, "one is enough", |notes| notes.acknowledged.len() > 3).await;
+    python(TABLE, &proper);
+    fs::rename(proper, database).unwrap();
+    until(&notes, &nodes, "one node is enough", |notes| notes.acknowledged.len() > 3).await;
 }

@@ -3,7 +3,6 @@
 
 use std::io;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -11,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::SigSet;
 use quorate_core::replication::files::capture::Scope;
-use quorate_files::{Archiver, Config, Verified};
-use quorate_gate::{Commit, CommitGate, Databases, Flush};
+use quorate_files::{Archiver, Attempt, Config, Verified};
+use quorate_gate::{Access, Commit, CommitGate, Databases, Flush};
 use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, oneshot};
 
@@ -31,7 +30,7 @@ const DUTY_CYCLE: u32 = 5;
 const EXEC_PATIENCE: Duration = Duration::from_secs(10);
 const NOT_REPLICATED: &str = "quorate: the command has ended, but the replicas do not have its files yet, \
     so a failover would lose them: see `quorate app status`\n";
-/// Capacity of the event queue, and of the queue of opened files.
+/// Capacity of the event queue.
 const QUEUE: usize = 64;
 
 /// Why the thread has ended without replicating everything.
@@ -75,13 +74,9 @@ enum Request {
     Stop,
 }
 
-/// A file that was opened for synchronous writes, after the device and inode numbers of its directory.
-type Opened = ((u64, u64), PathBuf);
-
 /// The thread's ends of its queues.
 struct Inbox {
     requests: Receiver<Request>,
-    opened: Receiver<Opened>,
     is_exiting: Arc<AtomicBool>,
 }
 
@@ -89,7 +84,6 @@ struct Inbox {
 pub(super) struct FileThread {
     /// Holds at most one request per gate, one per thread of the program and per command, one of the scrubber, and the requests to stop.
     requests: Sender<Request>,
-    opened: SyncSender<Opened>,
     events: mpsc::Receiver<FileEvent>,
     late_events: mpsc::WeakSender<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
@@ -100,17 +94,15 @@ impl FileThread {
     /// Starts the thread, and returns the gate at which its commits arrive. `prepare` runs once the
     /// directories are current.
     pub(super) fn start(
-        config: Config,
+        (config, is_strict): (Config, bool),
         names: Option<HostNameCheck>,
         prepare: impl FnOnce() -> Result<(), FilesError> + Send + 'static,
     ) -> io::Result<(FileThread, CommitGate)> {
         let archive = Databases::open(std::slice::from_ref(&config.archive))?;
         let ((requests, inbox), (sender, events)) = (channel(), mpsc::channel(QUEUE));
         let ((report, gate), is_cancelled) = (sync_channel(1), Arc::default());
-        let (opened, openings) = sync_channel(QUEUE);
         let is_exiting = Arc::default();
-        let inbox =
-            Inbox { requests: inbox, opened: openings, is_exiting: Arc::clone(&is_exiting) };
+        let inbox = Inbox { requests: inbox, is_exiting: Arc::clone(&is_exiting) };
         let late_events = sender.downgrade();
         let mut reporter = Reporter {
             events: sender,
@@ -125,13 +117,13 @@ impl FileThread {
             let gate = CommitGate::before_this_thread(archive);
             let is_gated = gate.is_ok();
             if report.send(gate).is_ok() && is_gated {
-                let result = run(&config, names, prepare, inbox, &mut reporter);
+                let result = run((&config, is_strict), names, prepare, inbox, &mut reporter);
                 reporter.report(String::new());
                 reporter.send(FileEvent::Ended(result));
             }
         })?;
         Ok((
-            FileThread { requests, opened, events, late_events, is_cancelled, is_exiting },
+            FileThread { requests, events, late_events, is_cancelled, is_exiting },
             gate.recv().map_err(io::Error::other)??,
         ))
     }
@@ -148,11 +140,6 @@ impl FileThread {
 
     /// Lets an fsync proceed once the replicas have its file. It fails if the thread ends first.
     pub(super) fn flush(&self, fsync: Commit) {
-        if let Some(Flush::Open { directory, path }) = fsync.flush() {
-            // It only causes a warning, and a full queue has enough of those.
-            drop(self.opened.try_send((*directory, path.clone())));
-            return fsync.go_on();
-        }
         drop(self.requests.send(Request::Flush(fsync)));
     }
 
@@ -256,14 +243,14 @@ impl Reporter {
 }
 
 fn run(
-    config: &Config,
+    (config, is_strict): (&Config, bool),
     names: Option<HostNameCheck>,
     prepare: impl FnOnce() -> Result<(), FilesError>,
     inbox: Inbox,
     reporter: &mut Reporter,
 ) -> Result<(), FilesError> {
-    let mut archiver =
-        Archiver::start(config, &mut reporter.progress()).map_err(FilesError::Archiver)?;
+    let mut archiver = Archiver::start_with(config, is_strict, &mut reporter.progress())
+        .map_err(FilesError::Archiver)?;
     prepare()?;
     reporter.report_idle(&archiver);
     reporter.send(FileEvent::Ready);
@@ -281,7 +268,7 @@ fn run(
 /// as soon as it returns.
 fn follow(
     archiver: &mut Archiver,
-    Inbox { requests, opened, is_exiting }: Inbox,
+    Inbox { requests, is_exiting }: Inbox,
     reporter: &mut Reporter,
 ) -> Result<(), String> {
     let (mut capture_at, mut sweep_at) = (Instant::now(), Instant::now());
@@ -294,9 +281,6 @@ fn follow(
         };
         if serve(archiver, first.into_iter().chain(requests.try_iter()), reporter)?.is_break() {
             return Ok(());
-        }
-        for (directory, path) in opened.try_iter().take(QUEUE) {
-            archiver.warn_of_synchronous_open(directory, &path);
         }
         let now = Instant::now();
         if is_exiting.load(Ordering::Relaxed) {
@@ -314,6 +298,24 @@ fn follow(
     }
 }
 
+/// Allows or refuses a use of a replicated file. Returns a call whose file is not known to be one.
+fn answer_attempt(archiver: &mut Archiver, call: Commit) -> Option<Commit> {
+    let Some(Flush::Untracked { access, directory, path }) = call.flush() else {
+        return Some(call);
+    };
+    let attempt = match access {
+        Access::SynchronousWrite => Attempt::SynchronousWrite,
+        Access::Mapping => Attempt::Mapping,
+        Access::Attribute(name) => Attempt::Attribute(name),
+    };
+    match archiver.admits(attempt, *directory, path) {
+        Some(true) => call.go_on(),
+        Some(false) => call.refuse_as_unsupported(),
+        None => return Some(call),
+    }
+    None
+}
+
 /// Answers the requests that are waiting with one capture. Breaks if one of them is to stop.
 fn serve(
     archiver: &mut Archiver,
@@ -325,13 +327,16 @@ fn serve(
     let mut commits = Vec::new();
     let mut fsyncs = Vec::new();
     let mut commands = Vec::new();
+    let mut attempts = Vec::new();
     for request in requests {
         match request {
             Request::Barrier(reply) => commits.push(reply),
+            Request::Flush(call) if matches!(call.flush(), Some(Flush::Untracked { .. })) => {
+                attempts.extend(answer_attempt(archiver, call));
+            }
             Request::Flush(fsync) => {
                 match fsync.flush() {
                     Some(Flush::File { id, path }) => archiver.flush(*id, path.as_deref()),
-                    Some(Flush::Write(path)) => archiver.warn_of_synchronous_write(path),
                     Some(Flush::Commit(wal)) => {
                         // A checkpoint may have changed the database too.
                         scope = if archiver.note_commit(wal) { Scope::All } else { scope };
@@ -347,9 +352,11 @@ fn serve(
             Request::Stop => flow = ControlFlow::Break(()),
         }
     }
-    if !commits.is_empty() || !fsyncs.is_empty() || !commands.is_empty() {
+    if !commits.is_empty() || !fsyncs.is_empty() || !commands.is_empty() || !attempts.is_empty() {
         archiver.capture(scope, &mut reporter.progress())?;
     }
+    // A container's file is recognized by its directory, which may have been new.
+    attempts.into_iter().filter_map(|it| answer_attempt(archiver, it)).for_each(Commit::go_on);
     // A gate that has ended needs no reply.
     commits.into_iter().for_each(|reply| _ = reply.send(()));
     fsyncs.into_iter().for_each(Commit::go_on);

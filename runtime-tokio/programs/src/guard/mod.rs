@@ -71,6 +71,7 @@ use crate::backend;
 pub const OWN: &str = PROC_SELF_EXE;
 
 pub use backup::KILL_WATCHDOG;
+pub use syncs::check_commit_gate;
 
 /// The first argument of the backup watchdog. The next two constants are those of the watchdog and
 /// of the process that executes the program.
@@ -192,8 +193,11 @@ pub struct Spec {
     pub volumes: Vec<PathBuf>,
     /// Where the node serves their device.
     pub device: Option<PathBuf>,
-    /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
+    /// How far replication may lag behind the commits, in milliseconds.
     pub max_lag_ms: u64,
+    /// Whether data that cannot be replicated only causes a warning, as it did when this version was deployed.
+    #[serde(default)]
+    pub predates_refusals: bool,
     pub user: Option<String>,
     /// The user of a confined program, unit or container, who must not control the node.
     #[serde(default)]

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use quorate_core::machine::sorted::SortedMap;
 #[cfg(target_os = "linux")]
 pub(super) use quorate_gate::try_wait_any;
-use quorate_gate::{Commit, CommitGate, Databases, Flush, Restarter, Unusable, Waits};
+use quorate_gate::{Commit, CommitGate, Databases, Flush, Gate, Restarter, Waits};
 use tokio::sync::mpsc;
 
 use super::Spec;
@@ -36,6 +36,15 @@ const NO_PTRACE: &str = "NO_QUORATE_PTRACE";
 #[cfg(not(target_os = "linux"))]
 pub(super) fn try_wait_any() -> nix::Result<nix::sys::wait::WaitStatus> {
     nix::sys::wait::waitpid(None, Some(nix::sys::wait::WaitPidFlag::WNOHANG))
+}
+
+/// Checks that this process could put a program behind a commit gate.
+///
+/// # Errors
+///
+/// Returns the kernel's refusal.
+pub fn check_commit_gate() -> io::Result<()> {
+    Gate::around(|| ()).map(drop)
 }
 
 /// A command to start behind the gate, and the channel for the result.
@@ -91,8 +100,8 @@ impl Syncs {
     /// Sets up the gate for the databases in `spec`. This thread must then wait for children only
     /// with [`try_wait_any`]. Also returns a warning for the program's output, which may be empty.
     ///
-    /// If the system denies seccomp, as some sandboxes do, the program runs without a commit gate.
-    /// The node then detects the commits that did not wait, replicates them, and reports that. An
+    /// If the system denies seccomp, as some sandboxes do, only a program with `max_lag` runs without a commit
+    /// gate. The node then detects the commits that did not wait, replicates them, and reports that. An
     /// error explains why the program must not start.
     pub(super) fn intercept(spec: &Spec) -> io::Result<(Option<Syncs>, String)> {
         if spec.databases.is_empty() && spec.files.is_none() {
@@ -104,7 +113,9 @@ impl Syncs {
             let owner = spec.clone();
             let names = HostNameCheck::of(&spec.env);
             let (thread, gate) =
-                FileThread::start(config, names, move || prepare_directories(&owner))?;
+                FileThread::start((config, !spec.predates_refusals), names, move || {
+                    prepare_directories(&owner)
+                })?;
             forward(gate, Some(spec.databases.len()), sender.clone());
             files = Some(thread);
         }
@@ -145,8 +156,7 @@ impl Syncs {
         let (gate, launcher) = match start_launcher(&spec.databases)? {
             Ok(started) => started,
             Err(error)
-                if spec.files.is_some()
-                    || error.get_ref().is_some_and(|inner| inner.is::<Unusable>()) =>
+                if spec.files.is_some() || spec.max_lag_ms == 0 && !spec.predates_refusals =>
             {
                 return Err(error);
             }
@@ -224,7 +234,9 @@ impl Syncs {
                         commit.go_on();
                     }
                     Some(files) => files.flush(commit),
-                    None if matches!(commit.flush(), Some(Flush::Open { .. })) => commit.go_on(),
+                    None if matches!(commit.flush(), Some(Flush::Untracked { .. })) => {
+                        commit.go_on()
+                    }
                     None => commit.refuse(),
                 }
                 continue;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_replication::files::capture::{Directories, Scope, Tracker};
 use quorate_replication::files::memo::Memo;
 use quorate_replication::files::startup::{Action, rereads_all};
-use quorate_replication::files::{Chunk, Entry, Path, Stamp, Tree, join};
+use quorate_replication::files::{Chunk, Entry, Path, Stamp, Tree};
 
 use crate::archive::Archive;
 use crate::config::{Config, Progress};
@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::extract::Extraction;
 use crate::memo::{self, Examined};
 use crate::quarantine::Quarantine;
+use crate::refusals::Attempt;
 use crate::root::{KEY_BYTES, Root};
 use crate::source::{Local, Source};
 use crate::verify::{Cursor, Damage, Verified, differs, is_mapped};
@@ -75,6 +76,8 @@ pub struct Archiver {
     tracker: Tracker,
     /// Whether the last capture shows one instant.
     is_settled: bool,
+    /// Whether the program has exited. Its last files are saved, whatever else they have.
+    is_stopping: bool,
     names: Option<NameCheck>,
     /// The first file that had disappeared while the program was stopped, their number, and the time.
     missing: Option<(Path, usize, Instant)>,
@@ -94,6 +97,17 @@ impl Archiver {
     ///
     /// Returns the reason why the program must not start.
     pub fn start(config: &Config, progress: Progress<'_>) -> Result<Archiver, String> {
+        Archiver::start_with(config, false, progress)
+    }
+
+    /// Like [`start`](Self::start). With `is_strict`, the start and each capture fail rather than warn of data
+    /// that a failover would lose.
+    #[doc(hidden)]
+    pub fn start_with(
+        config: &Config,
+        is_strict: bool,
+        progress: Progress<'_>,
+    ) -> Result<Archiver, String> {
         let lock = loop {
             match standby::try_lock(config)? {
                 Some(lock) => break lock,
@@ -102,6 +116,7 @@ impl Archiver {
             std::thread::park_timeout(LOCK_INTERVAL);
         };
         let (mut local, mut archive) = (Local::open(config)?, Archive::open(&config.archive)?);
+        local.is_strict = is_strict;
         let mut tree = archive.load()?;
         let mut memo = memo::read(&config.state).unwrap_or_default();
         let generation = archive.state()?.0;
@@ -132,6 +147,7 @@ impl Archiver {
             local,
             tracker: Tracker::new(keys),
             is_settled: true,
+            is_stopping: false,
             names: None,
             missing: None,
             cursor: Cursor::default(),
@@ -188,24 +204,17 @@ impl Archiver {
         !is_excluded
     }
 
-    /// Warns that the program takes a write to `path` for durable before the replicas have it.
+    /// Decides whether the program may do this to the file that it knows as `path`, in the `directory` with these
+    /// device and inode numbers. Returns `None` if the file is outside the directories, as of the last capture.
     #[doc(hidden)]
-    pub fn warn_of_synchronous_write(&mut self, path: &std::path::Path) {
-        if let Some(path) = self.local.path_of(path).filter(|_| !self.local.config.excludes(path)) {
-            self.local.warnings.add(&path, Warning::WriteThrough);
-        }
-    }
-
-    /// The same for a file that the program opens for such writes, in the `directory` with these device
-    /// and inode numbers.
-    #[doc(hidden)]
-    pub fn warn_of_synchronous_open(&mut self, directory: (u64, u64), path: &std::path::Path) {
-        let in_container = || {
-            let parent = self.local.find(&self.tree, path.parent()?, directory)?;
-            Some(self.local.real(&join(&parent, path.file_name()?.as_bytes())))
-        };
-        let real = in_container().unwrap_or_else(|| path.to_owned());
-        self.warn_of_synchronous_write(&real);
+    pub fn admits(
+        &mut self,
+        attempt: Attempt<'_>,
+        directory: (u64, u64),
+        path: &std::path::Path,
+    ) -> Option<bool> {
+        let path = self.local.resolve(&self.tree, directory, path)?;
+        Some(self.local.admits(attempt, &path))
     }
 
     /// Reports the first warning that `check` returns for a path, which is relative to its directory.
@@ -245,6 +254,9 @@ impl Archiver {
             progress,
         };
         let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
+        if self.local.is_strict && !self.is_stopping {
+            self.local.check_captured(&self.tree)?;
+        }
         self.local.flushed.clear();
         self.search.1 |= !capture.entries.is_empty();
         self.is_settled = capture.unsettled.is_none();
@@ -386,13 +398,12 @@ impl Archiver {
     /// As for [`capture`](Self::capture), and the archiver is then [abandoned](Self::abandon). Also fails
     /// if the node's user may not read a file.
     pub fn stop(mut self, progress: Progress<'_>) -> Result<(), String> {
+        self.is_stopping = true;
         if let Err(error) = self.settle(progress) {
             return Err(self.abandon(error.to_string()));
         }
         self.remember()?;
-        self.local.warnings.first(Warning::Unreadable).map_or(Ok(()), |path| {
-            Err(format!("{} {}", self.local.real(path).display(), Warning::Unreadable))
-        })
+        Ok(self.local.check_saved()?)
     }
 
     /// Captures until the result shows one instant. Any other may mix versions, and lacks deletions.

@@ -30,7 +30,7 @@ pub(crate) fn warnings(path: &Path) -> Vec<Warning> {
     }
 }
 
-fn classify(name: &[u8]) -> Option<Warning> {
+pub(crate) fn classify(name: &[u8]) -> Option<Warning> {
     if name.starts_with(b"system.posix_acl_") {
         return Some(Warning::Acl);
     }

@@ -43,6 +43,8 @@ pub enum Error {
          files to this node"
     )]
     ImportUnfinished(String, PathBuf),
+    #[error("{0} {1}")]
+    Refused(PathBuf, String),
     /// The reason that the progress callback has given.
     #[error("{0}")]
     Cancelled(String),

@@ -11,7 +11,7 @@
 //! | `databases` | whether one of the program's databases was replaced |
 //! | `standby` | extracting ahead of a takeover, and verifying the result |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
-//! | `warnings`, `attributes` | what cannot be protected; extended attributes and ACLs |
+//! | `refusals`, `warnings`, `attributes` | what is refused, or only reported; extended attributes and ACLs |
 //! | `memo` | what this node's directories had when the program last ran here |
 //! | `error` | why any of this fails |
 #![deny(missing_docs)]
@@ -34,6 +34,7 @@ mod mounts;
 mod not_run;
 mod owners;
 mod quarantine;
+mod refusals;
 mod root;
 mod source;
 mod standby;
@@ -58,6 +59,8 @@ pub use draft::create_archive;
 #[doc(hidden)]
 pub use error::Error;
 pub use quarantine::latest_quarantine;
+#[doc(hidden)]
+pub use refusals::Attempt;
 pub use root::create_directory;
 #[doc(hidden)]
 pub use standby::{StandbyCheck, extract_on_standby};

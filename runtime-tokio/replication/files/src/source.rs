@@ -41,6 +41,8 @@ pub(crate) struct Local {
     /// `None` until the directories have been extracted.
     pub(crate) watcher: Option<Watcher>,
     pub(crate) warnings: Warnings,
+    /// Whether what cannot be replicated is refused, and not only reported.
+    pub(crate) is_strict: bool,
     /// The files whose fsync waits for the current capture, by device and inode number.
     pub(crate) flushed: BTreeSet<(u64, u64)>,
     /// The files that were followed when notifications were lost. A mapping may have changed them
@@ -78,6 +80,7 @@ impl Local {
             owners,
             watcher: None,
             warnings,
+            is_strict: false,
             flushed: BTreeSet::new(),
             doubtful: BTreeSet::new(),
             was_interrupted: false,
@@ -137,6 +140,7 @@ impl Local {
         // A new database is created with a rollback journal.
         for path in [&wal[..], wal.strip_suffix(b"-wal").unwrap_or_default()] {
             self.warnings.remove(path, Warning::Undeclared);
+            self.warnings.remove(path, Warning::UnsafeDatabase);
         }
         if self.gated.len() >= MAX_GATED {
             self.gated.clear();
@@ -197,6 +201,21 @@ fn takes_commits(file: &File, path: &[u8]) -> bool {
     is_read
         && ((start.starts_with(&SQLITE_MAGIC) && start[WRITE_VERSION] != 2)
             || (path.ends_with(b"-wal") && start.starts_with(b"\x37\x7f\x06")))
+}
+
+/// Returns whether the commit that is changing such a `file` cannot be recognized: it has a rollback journal, or its
+/// WAL has another page size. Any other may be an upload, or a transaction whose commit is yet to come.
+fn bypasses_gate(file: &File, path: &path::Path) -> bool {
+    /// The offset of a WAL's page size, and the size that the gate recognizes.
+    const PAGE_SIZE: (u64, u32) = (8, 4_096);
+    if path.as_os_str().as_encoded_bytes().ends_with(b"-wal") {
+        let mut size = [0; 4];
+        let is_read = file.read_exact_at(&mut size, PAGE_SIZE.0).is_ok();
+        return is_read && u32::from_be_bytes(size) != PAGE_SIZE.1;
+    }
+    let mut journal = path.as_os_str().to_owned();
+    journal.push("-journal");
+    path::Path::new(&journal).exists()
 }
 
 pub(crate) struct Source<'a> {
@@ -348,9 +367,12 @@ impl Source<'_> {
         chunks: &[Chunk],
         skipped: usize,
     ) {
-        let Local { warnings, gated, flushed, .. } = &mut *self.local;
+        let real = self.local.real(path);
+        let Local { warnings, gated, flushed, is_live, .. } = &mut *self.local;
         if earlier.chunks() != chunks && !gated.contains(path) && takes_commits(file, path) {
-            warnings.add(path, Warning::Undeclared);
+            let is_certain = *is_live && bypasses_gate(file, &real);
+            warnings
+                .add(path, if is_certain { Warning::UnsafeDatabase } else { Warning::Undeclared });
         }
         if flushed.remove(&earlier.stamp.file) {
             let read = earlier.chunks().iter().zip(chunks).skip(skipped);

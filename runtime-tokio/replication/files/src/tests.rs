@@ -345,6 +345,46 @@ fn files_that_cannot_be_protected_are_reported() {
 }
 
 #[test]
+fn a_strict_capture_fails_before_it_commits_what_a_failover_would_lose() {
+    let header = "printf 'SQLite format 3\\0%040d' 0";
+    let wal = "printf '\\67\\177\\6\\202\\0\\0\\0\\0\\0\\0\\4\\0%040d' 0";
+    for (script, is_refused) in [
+        (format!("{header} > cart.db; : > cart.db-journal"), true),
+        (format!("{wal} > cart.db-wal"), true),
+        (format!("{header} > cart.db"), false),
+        ("ln -s /usr/bin/env tool".to_owned(), false),
+    ] {
+        let pair = Pair::new();
+        pair.sh("a", "touch cart.db cart.db-wal");
+        let mut archiver =
+            Archiver::start_with(&pair.config("a"), true, &mut |_, _| Ok(())).unwrap();
+        pair.sh("a", &format!("{script}; echo 1 > receipt"));
+        let captured = archiver.capture(Scope::All, &mut |_, _| Ok(()));
+        assert_eq!(captured.is_err_and(|it| it.contains("not declared")), is_refused, "{script}");
+        drop(archiver);
+        Archiver::start_with(&pair.config("b"), true, &mut |_, _| Ok(())).unwrap();
+        assert_eq!(pair.config("b").state.join("data/receipt").exists(), !is_refused, "{script}");
+    }
+}
+
+#[test]
+fn no_node_starts_with_a_part_of_data_whose_import_was_refused() {
+    let pair = Pair::new();
+    let start = |node| Archiver::start_with(&pair.config(node), true, &mut |_, _| Ok(()));
+    pair.sh("a", "echo 1 > photo; ln -s /mnt/videos videos");
+    assert!(start("a").unwrap_err().contains("videos is a symbolic link"));
+    assert!(start("b").unwrap_err().contains("has not finished"));
+    pair.sh("a", "rm videos");
+    let photo = pair.config("a").state.join("data/photo");
+    if rustix::fs::setxattr(&photo, "user.album", b"7", rustix::fs::XattrFlags::empty()).is_err() {
+        return crate::not_run::needs("extended attributes in the temporary directory");
+    }
+    assert!(start("a").unwrap_err().contains("photo has extended attributes"));
+    rustix::fs::removexattr(&photo, "user.album").unwrap();
+    start("a").unwrap();
+}
+
+#[test]
 fn a_database_whose_wal_is_excluded_is_reported() {
     for (pattern, is_reported) in [("*-wal", true), ("u.db*", false)] {
         let pair = Pair::new();
@@ -726,7 +766,8 @@ fn no_warning_hides_another() {
     let acl = std::iter::once(2).chain(entries.concat()).flat_map(u32::to_le_bytes);
     set("1", "system.posix_acl_access", &acl.collect::<Vec<_>>()).unwrap();
     let directory = stamp(&data.metadata().unwrap()).file;
-    archiver.warn_of_synchronous_open(directory, "/in/container/1".as_ref());
+    let attempt = crate::Attempt::SynchronousWrite;
+    assert_eq!(archiver.admits(attempt, directory, "/in/container/1".as_ref()), Some(true));
     archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
     let expected = [
         "out is a symbolic",

@@ -25,7 +25,10 @@ pub(crate) enum Warning {
     Unsettled,
     Unreadable,
     Leaves,
+    /// A database whose commits may pass no gate.
     Undeclared,
+    /// One whose commits certainly do not.
+    UnsafeDatabase,
     ExcludedWal,
     WriteThrough,
     Attributes,
@@ -33,6 +36,8 @@ pub(crate) enum Warning {
     NoOwner,
     Suspect,
     SlowFsync,
+    /// A call of the program has failed, because it asked for this.
+    Refused(&'static str),
 }
 
 impl Warning {
@@ -45,7 +50,7 @@ impl Warning {
     fn lifetime(self) -> Option<Duration> {
         match self {
             Warning::Unsettled => Some(UNSETTLED_FOR),
-            Warning::WriteThrough | Warning::SlowFsync => Some(RECENT_FOR),
+            Warning::WriteThrough | Warning::SlowFsync | Warning::Refused(_) => Some(RECENT_FOR),
             _ => None,
         }
     }
@@ -54,16 +59,23 @@ impl Warning {
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Warning::Refused(what) => {
+                return write!(
+                    f,
+                    "was refused {what}, which `files` cannot replicate: use a `volume`, or `exclude` the file"
+                );
+            }
             Warning::Unsettled => {
                 "keeps changing, so a failover may mix older and newer files: move it out of `files`"
             }
-            Warning::Unreadable => "is not replicated, because the node's user may not read it",
+            Warning::Unreadable => "is not replicated, because the node's user may not read it: change its mode, or `exclude` it",
             Warning::Leaves => {
-                "is a symbolic link that leaves the directory: its target is not replicated"
+                "is a symbolic link that leaves the directory: its target is not replicated. Move the \
+                 target into `files`, or `exclude` the link"
             }
-            Warning::Undeclared => {
+            Warning::Undeclared | Warning::UnsafeDatabase => {
                 "is an SQLite database that is not declared, and whose last commits a failover can \
-                 lose: declare it as a `database`, use WAL mode with pages of 4096 bytes, or `exclude` it"
+                 lose: declare it as a `database`, use a `volume` or WAL mode with pages of 4096 bytes, or `exclude` it"
             }
             Warning::ExcludedWal => {
                 "is an SQLite database whose `-wal` file is excluded, so a failover loses its commits: \
@@ -76,11 +88,11 @@ impl fmt::Display for Warning {
             }
             Warning::Attributes => {
                 "has extended attributes, which are not replicated, so a move, a failover or a restore \
-                 loses them: configure the program to keep its metadata in files, or `exclude` it"
+                 loses them: use a `volume`, remove them, or `exclude` it"
             }
             Warning::Acl => {
                 "has an ACL, which is not replicated, so after a move, a failover or a restore only its \
-                 owner, group and mode decide who has access: use those instead"
+                 owner, group and mode decide who has access: remove it, or use a `volume`"
             }
             Warning::NoOwner => {
                 "belongs to a user or group that this machine lacks, and has the node's instead: create \
@@ -131,8 +143,8 @@ impl Warnings {
         self.0.get_mut(&warning).map(|entries| entries.remove(path));
     }
 
-    pub(crate) fn first(&self, warning: Warning) -> Option<&Path> {
-        self.0.get(&warning)?.keys().next()
+    pub(crate) fn all(&self, warning: Warning) -> impl Iterator<Item = &Path> {
+        self.0.get(&warning).into_iter().flat_map(BTreeMap::keys)
     }
 
     pub(crate) fn is_at_or_below(&self, path: &[u8], warning: Warning) -> bool {
@@ -155,7 +167,7 @@ impl Warnings {
     pub(crate) fn forget(&mut self, path: &[u8]) {
         for (warning, entries) in &mut self.0 {
             match warning {
-                Warning::Unsettled => {}
+                Warning::Unsettled | Warning::Refused(_) => {}
                 // The program may write each file under a temporary name.
                 Warning::WriteThrough => {
                     let until = Instant::now() + RECENT_FOR;

@@ -106,4 +106,13 @@ impl Commit {
 
     /// Makes the call fail with `EIO`, like a disk failure.
     pub fn refuse(self) {}
+
+    /// Makes the call fail with `EOPNOTSUPP`, as on a file system that lacks the feature.
+    #[doc(hidden)]
+    pub fn refuse_as_unsupported(self) {
+        let take = |held: &Arc<Mutex<Option<Held>>>| {
+            held.lock().unwrap_or_else(PoisonError::into_inner).take()
+        };
+        self.approval.0.as_ref().and_then(take).into_iter().for_each(Held::fail_as_unsupported);
+    }
 }

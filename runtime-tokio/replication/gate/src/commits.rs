@@ -35,7 +35,7 @@ use crate::barrier::{Barrier, Queue, Step, Waiting};
 use crate::commit::{Approval, Commit, Syncer};
 use crate::system::{Arrival, Call, Gate, Held};
 use crate::wal::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES};
-use crate::{Flush, Waits, undeclared};
+use crate::{Flush, Waits, undeclared, untracked};
 
 /// A file's device and inode numbers.
 type FileId = (u64, u64);
@@ -341,17 +341,11 @@ impl CommitGate {
                 }
                 verdict => verdict,
             }),
-            Call::Msync | Call::Sync | Call::DurableWrite | Call::Open(_)
-                if self.barrier.is_none() =>
-            {
-                Ok(Verdict::Pass)
+            Call::Msync | Call::Sync if self.barrier.is_none() => Ok(Verdict::Pass),
+            Call::DurableWrite | Call::Open(_) | Call::Map | Call::SetAttribute { .. } => {
+                let flush = self.barrier.as_ref().and_then(|_| untracked::describe(held));
+                Ok(flush.map_or(Verdict::Pass, |it| Verdict::HoldFsync(0..0, Some(it))))
             }
-            Call::DurableWrite => Ok(held
-                .path()
-                .map_or(Verdict::Pass, |path| Verdict::HoldFsync(0..0, Some(Flush::Write(path))))),
-            Call::Open(flags) => Ok(held
-                .opened(flags)
-                .map_or(Verdict::Pass, |it| Verdict::HoldFsync(0..0, Some(it)))),
             Call::Msync => Ok(Verdict::HoldFsync(0..0, held.mapped_flush())),
             Call::Sync => Ok(Verdict::HoldFsync(0..0, Some(Flush::Everything))),
             Call::Truncate => Ok(self.on_truncate(held)),

@@ -163,6 +163,10 @@ impl Commit {
 
     /// Does nothing.
     pub fn refuse(self) {}
+
+    /// Does nothing.
+    #[doc(hidden)]
+    pub fn refuse_as_unsupported(self) {}
 }
 
 /// Fails, because the gate is not supported on this platform.

@@ -26,6 +26,10 @@ pub(crate) const X32: u32 = 0x4000_0000;
 pub(crate) const FLUSHES: [c_long; 5] =
     [libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_msync, libc::SYS_sync, libc::SYS_syncfs];
 
+/// The calls that set an extended attribute. The last takes a descriptor, and the others a path.
+pub(crate) const SET_ATTRIBUTE: [c_long; 3] =
+    [libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr];
+
 /// The page size for which the commits of undeclared databases are recognized: SQLite's default.
 const DEFAULT_PAGE_BYTES: u32 = 4_096;
 
@@ -73,7 +77,7 @@ fn when(value: u32, body: &[sock_filter]) -> Code {
 }
 
 /// Returns a filter that selects every fsync and its relatives. With `page_sizes` it also selects `ftruncate`,
-/// the opening of a file for synchronous writes, and the writes that could be part of a WAL frame with one of these page sizes.
+/// the [untracked](crate::untracked) uses of a file, and the writes that could be part of a WAL frame with one of these page sizes.
 pub(crate) fn program(page_sizes: Option<&[u32]>) -> Code {
     let on = |call: c_long, body: &[sock_filter]| when(call as u32, body);
     let mut native = vec![line(LOAD, NUMBER), line(AND, !X32)];
@@ -84,6 +88,8 @@ pub(crate) fn program(page_sizes: Option<&[u32]>) -> Code {
             // `O_SYNC` includes this bit.
             native.extend(on(*call, &by_flags(ARGUMENTS + 8 * *flags as u32, libc::O_DSYNC)));
         }
+        native.extend(on(libc::SYS_mmap, &writable_mapping()));
+        native.extend(SET_ATTRIBUTE.iter().flat_map(|it| on(*it, &[NOTIFY])));
         let default = Some(DEFAULT_PAGE_BYTES).filter(|it| !page_sizes.contains(it));
         let all: Vec<u32> = page_sizes.iter().copied().chain(default).collect();
         native.extend(on(libc::SYS_pwrite64, &by_length(&all, at_a_frame)));
@@ -104,6 +110,14 @@ pub(crate) fn program(page_sizes: Option<&[u32]>) -> Code {
 fn by_flags(offset: u32, flags: i32) -> Code {
     let load = vec![line(LOAD, offset), line(AND, flags.cast_unsigned())];
     [load, when(0, &[ALLOW]), vec![NOTIFY]].concat()
+}
+
+/// Selects an `mmap` through which a file can be changed.
+fn writable_mapping() -> Code {
+    let kind = (libc::MAP_SHARED | libc::MAP_ANONYMOUS).cast_unsigned();
+    let load = vec![line(LOAD, ARGUMENTS + 8 * 3), line(AND, kind)];
+    let is_writable = by_flags(ARGUMENTS + 8 * 2, libc::PROT_WRITE);
+    [load, when(libc::MAP_SHARED.cast_unsigned(), &is_writable), vec![ALLOW]].concat()
 }
 
 /// Selects a write of a frame header, and leaves a write of a page to `page`.

@@ -40,6 +40,8 @@ mod handover;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod undeclared;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod untracked;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod wal;
 
 #[cfg(target_os = "linux")]
@@ -79,10 +81,10 @@ pub enum Flush {
         /// The name under which the program has opened it, if it is a regular file.
         path: Option<std::path::PathBuf>,
     },
-    /// A write to this file that asks for its own durability. It is blocked before it happens.
-    Write(std::path::PathBuf),
-    /// The opening of a file with `O_SYNC` or `O_DSYNC`, whose writes the gate will not see.
-    Open {
+    /// A use of a file that only a replicated file system could follow. It is blocked before it happens.
+    Untracked {
+        /// What the program is about to do.
+        access: Access,
         /// The device and inode numbers of its directory.
         directory: (u64, u64),
         /// Its path in the program. It may not exist yet.
@@ -92,6 +94,18 @@ pub enum Flush {
     Commit(std::path::PathBuf),
     /// All files, or one that cannot be identified.
     Everything,
+}
+
+/// See [`Flush::Untracked`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Access {
+    /// It is opened with `O_SYNC` or `O_DSYNC`, or written with `RWF_DSYNC`.
+    SynchronousWrite,
+    /// It is mapped for writing.
+    Mapping,
+    /// It gets the extended attribute with this name.
+    Attribute(Vec<u8>),
 }
 
 /// The reason why setting up a gate would hang or kill the process on this system. It is the inner

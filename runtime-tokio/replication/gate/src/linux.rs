@@ -1,11 +1,9 @@
 //! The Linux implementation: the seccomp listener, and the unsafe system calls.
 
-use std::ffi::{CStr, OsStr};
-use std::fs::{self, File, Metadata};
+use std::fs::{self, Metadata};
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -17,7 +15,7 @@ use nix::sys::prctl;
 use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::Pid;
 
-use crate::filter::{self, ARCHITECTURE, OPENS, X32};
+use crate::filter::{self, ARCHITECTURE, OPENS, SET_ATTRIBUTE, X32};
 use crate::waits::Wait;
 use crate::{Flush, Unusable, probe};
 
@@ -45,6 +43,11 @@ pub(crate) enum Call {
     Truncate,
     /// `open` or `openat` with `O_SYNC` or `O_DSYNC`. Has the index of the flags among the arguments.
     Open(usize),
+    /// `mmap` of a file, shared and writable.
+    Map,
+    SetAttribute {
+        is_by_path: bool,
+    },
     Write {
         length: usize,
     },
@@ -210,6 +213,11 @@ impl Held {
         }
     }
 
+    /// Makes the call fail as on a file system that does not support it.
+    pub(crate) fn fail_as_unsupported(mut self) {
+        self.answer(0, -libc::EOPNOTSUPP, 0);
+    }
+
     pub(crate) fn call(&self) -> Call {
         match self.number {
             Some(libc::SYS_write | libc::SYS_pwrite64) => {
@@ -217,6 +225,10 @@ impl Held {
             }
             Some(libc::SYS_ftruncate) => Call::Truncate,
             Some(libc::SYS_pwritev2) => Call::DurableWrite,
+            Some(libc::SYS_mmap) => Call::Map,
+            Some(call) if SET_ATTRIBUTE.contains(&call) => {
+                Call::SetAttribute { is_by_path: call != libc::SYS_fsetxattr }
+            }
             Some(libc::SYS_msync) => Call::Msync,
             Some(libc::SYS_sync | libc::SYS_syncfs) => Call::Sync,
             number => match OPENS.iter().find(|(call, _)| Some(*call) == number) {
@@ -224,6 +236,10 @@ impl Held {
                 None => Call::Fsync,
             },
         }
+    }
+
+    pub(crate) fn argument(&self, index: usize) -> u64 {
+        self.arguments[index]
     }
 
     pub(crate) fn descriptor_in(&self, directory: &str) -> String {
@@ -247,31 +263,6 @@ impl Held {
     pub(crate) fn flush_of(&self, file: &Metadata) -> Flush {
         let path = self.path().filter(|_| file.is_file());
         Flush::File { id: (file.dev(), file.ino()), path }
-    }
-
-    /// Describes a [`Call::Open`]. Returns `None` if it cannot write, or its directory is not found.
-    pub(crate) fn opened(&self, flags: usize) -> Option<Flush> {
-        if self.arguments[flags] as c_int & libc::O_ACCMODE == libc::O_RDONLY {
-            return None;
-        }
-        let mut name = [0; libc::PATH_MAX as usize];
-        // The read may end early, at the end of the program's memory.
-        let length = self.read_memory(self.arguments[flags - 1], &mut name).ok()?;
-        let name = CStr::from_bytes_until_nul(&name[..length]).ok()?;
-        let name = Path::new(OsStr::from_bytes(name.to_bytes()));
-        let is_in_cwd = flags == 1 || self.arguments[0] as c_int == libc::AT_FDCWD;
-        let (base, relative) = match name.strip_prefix("/") {
-            Ok(relative) => (format!("/proc/{}/root", self.thread), relative),
-            Err(_) if is_in_cwd => (format!("/proc/{}/cwd", self.thread), name),
-            Err(_) => (self.descriptor_in("fd"), name),
-        };
-        let mut options = File::options();
-        options.read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY);
-        let directory = options.open(Path::new(&base).join(relative.parent()?)).ok()?;
-        let real = fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd())).ok()?;
-        let found = directory.metadata().ok()?;
-        let path = real.join(relative.file_name()?);
-        Some(Flush::Open { directory: (found.dev(), found.ino()), path })
     }
 
     /// Describes an `msync`. Returns `None` if it does not wait for the disk, or is not of a file.
@@ -322,7 +313,7 @@ impl Held {
         }
     }
 
-    fn read_memory(&self, address: u64, data: &mut [u8]) -> io::Result<usize> {
+    pub(crate) fn read_memory(&self, address: u64, data: &mut [u8]) -> io::Result<usize> {
         let thread = Pid::from_raw(self.thread.cast_signed());
         let remote = RemoteIoVec { base: address as usize, len: data.len() };
         match process_vm_readv(thread, &mut [IoSliceMut::new(data)], &[remote]) {

@@ -141,6 +141,7 @@ fn restart_sync(thread: c_int) -> nix::Result<()> {
     }
     let is_uninterruptible = match read(libc::ORIG_RAX)? {
         call if crate::filter::FLUSHES.contains(&call) || call == libc::SYS_ftruncate => true,
+        call if crate::filter::SET_ATTRIBUTE.contains(&call) || call == libc::SYS_mmap => true,
         libc::SYS_write | libc::SYS_pwrite64 | libc::SYS_pwritev2 => {
             let file = format!("/proc/{thread}/fd/{}", read(libc::RDI)? as c_int);
             std::fs::metadata(file).is_ok_and(|file| file.is_file())

@@ -412,7 +412,11 @@ fn opening_a_file_for_synchronous_writes_is_reported() {
         program.run(&format!("write = os.O_RDWR | os.O_CREAT; os.open({arguments})"));
         let path = home.join(path);
         let parent = path.parent().unwrap().metadata().unwrap();
-        let expected = Flush::Open { directory: (parent.dev(), parent.ino()), path };
+        let expected = Flush::Untracked {
+            access: quorate_gate::Access::SynchronousWrite,
+            directory: (parent.dev(), parent.ino()),
+            path,
+        };
         assert_eq!(program.flushes.recv().unwrap(), expected);
     }
 }

@@ -96,6 +96,8 @@ pub(crate) struct Runner {
     publications: SortedMap<u64, oneshot::Sender<()>>,
     requests: SortedMap<u64, IncomingRequest>,
     has_stopped: bool,
+    /// Whether replicas were opened since the supervisor last learned the size of the cluster.
+    is_size_due: bool,
 }
 
 impl Runner {
@@ -144,6 +146,7 @@ impl Runner {
             publications: SortedMap::new(),
             requests: SortedMap::new(),
             has_stopped: false,
+            is_size_due: false,
             node_context,
         }
     }
@@ -190,6 +193,11 @@ impl Runner {
                     Command::Response(response)
                 }
                 Ok(()) = membership.changed() => Command::Membership(membership.borrow().cluster),
+                status = async { node.cluster().status().await }, if self.is_size_due => {
+                    self.is_size_due = false;
+                    let Ok(status) = status else { continue };
+                    Command::ClusterSize(status.members.len())
+                }
                 Some(command) = self.receivers.programs.recv() => Command::Agent(sandbox::explain(command)),
                 Some(request) = self.receivers.keys.recv() => match request {
                     KeyRequest::Set(key, value) => Command::Publish(key, value),
@@ -310,7 +318,10 @@ impl Runner {
                     None => all.remove(&app),
                 };
             }),
-            Event::Open(definition) => self.databases.open(&definition),
+            Event::Open(definition) => {
+                self.is_size_due = true;
+                self.databases.open(&definition);
+            }
             Event::UseVolumes(definition) => {
                 let image = definition
                     .volume_image()
@@ -426,6 +437,7 @@ impl Runner {
             agent::Event::Do { app, run, step, token, definition } => {
                 let until = self.deadlines.get(&app).map(watch::Sender::subscribe);
                 let databases = self.databases.of(&app);
+                self.steps.note_version(self.supervisor.view(), &definition);
                 match step {
                     Step::Ready if definition.stack.is_some() => {
                         let trial = self.supervisor.view().trial_time(&definition);

@@ -18,7 +18,7 @@ use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::hooks::{Hook, Invocation};
 use quorate_core::apps::process::Limits;
-use quorate_core::apps::record::Key;
+use quorate_core::apps::record::{Key, View};
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
 use quorate_core::apps::words::{Mode, Name, Ready, Span};
@@ -92,6 +92,8 @@ pub(crate) struct Steps {
     pub(crate) serving: Serving,
     /// The definition with which each program was started.
     started: SortedMap<Name, Arc<Definition>>,
+    /// Whether the version of the current step [predates the refusals](View::predates_refusals).
+    predates_refusals: bool,
     /// The URL of the node's HTTP API.
     pub(crate) url: Option<String>,
     hooks: SortedMap<(Name, Hook), AbortOnDropHandle<()>>,
@@ -117,6 +119,7 @@ impl Steps {
             provisions: Provisions::new(node.clone(), images, folder.clone(), guard.clone()),
             serving: Serving::default(),
             started: SortedMap::new(),
+            predates_refusals: false,
             node,
             data,
             folder,
@@ -466,6 +469,11 @@ impl Steps {
             .insert((definition.name.clone(), hook), AbortOnDropHandle::new(task::spawn(work)));
     }
 
+    /// Notes the version to which the next step belongs.
+    pub(crate) fn note_version(&mut self, view: &View, definition: &Definition) {
+        self.predates_refusals = view.predates_refusals(definition);
+    }
+
     fn spec(&self, env: BTreeMap<String, String>, definition: &Definition) -> Spec {
         let folder = self.folder.join(definition.name.as_str());
         let (run, env) = backend::command(definition, env, &folder);
@@ -478,6 +486,7 @@ impl Steps {
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
             max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
+            predates_refusals: self.predates_refusals,
             confined_user: definition.user.clone().filter(|_| definition.confine.is_some()),
             // A proxy process passes these to its unit or container.
             user: definition.user.clone().filter(|_| !outside),

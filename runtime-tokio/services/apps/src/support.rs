@@ -6,7 +6,7 @@ use quorate_core::apps::record::{
     DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
 };
 use quorate_core::apps::settings::{COMMANDS, HOST_NAMES};
-use quorate_core::apps::{deploy, image, stack, volumes};
+use quorate_core::apps::{commit_gate, deploy, image, stack, volumes};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
 
@@ -21,6 +21,8 @@ pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     if !cfg!(madsim) {
         let unsupported = quorate_volume_host::check_support().err();
         features.extend(unsupported.map(|why| format!("{}{why}", volumes::UNSUPPORTED)));
+        let denied = quorate_programs::guard::check_commit_gate().err();
+        features.extend(denied.map(|why| format!("{}{why}", commit_gate::UNSUPPORTED)));
         features.push(format!("{}{}", deploy::MACHINE, machine_id()));
     }
     keys.set(features_key(me), Some(encode(&features)));

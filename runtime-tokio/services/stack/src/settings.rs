@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_apps::stack::SINGLE_COPY;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -142,12 +141,7 @@ impl Settings {
             };
             all.insert(key.clone(), value);
         }
-        let mut settings: Settings = serde_json::from_value(all.into()).map_err(wrong)?;
-        if settings.volume.contains_key("copies") {
-            options.remove(SINGLE_COPY);
-        } else if options.contains_key(SINGLE_COPY) {
-            settings.volume.insert("copies".to_owned(), json!(1));
-        }
+        let settings: Settings = serde_json::from_value(all.into()).map_err(wrong)?;
         let is_known = |key: &&String| OF_DEFINITION.iter().chain(&OF_HTTP).any(|it| it == key);
         if let Some(key) = settings.others.keys().find(|key| !is_known(key)) {
             return Err(wrong(format!(

@@ -99,10 +99,7 @@ impl ViewModel {
                 encode(&Table { nodes: vec![id], from: Some(id), ..Table::default() }),
             ),
             3 => (Key::Report(name, at), encode(&report(state, number))),
-            4 => (
-                Key::Database(name, other),
-                encode(&Synced { token: number, primary: id, members: [id].into() }),
-            ),
+            4 => (Key::Database(name, other), encode(&Synced::new(number, id, [id].into()))),
             5 => (
                 Key::Copy(name, other, at),
                 encode(&CopyReport { behind: [(id, number)].into(), ..CopyReport::default() }),

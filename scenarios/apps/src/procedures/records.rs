@@ -115,7 +115,7 @@ fn check_own_data(rng: &mut Rng, world: &World) -> Result<(), String> {
     let has_replicas = rng.one_in(2);
     if has_replicas {
         let image = definition.volume_image().expect("it has a volume").clone();
-        let set = Synced { token: 1, primary: Id(node(1)), members: [Id(node(1))].into() };
+        let set = Synced::new(1, Id(node(1)), [Id(node(1))].into());
         world.put(Key::Database(name.clone(), image).text(), &set);
     }
     let view = world.view();

@@ -114,7 +114,7 @@ impl Site {
         members: BTreeSet<usize>,
     ) {
         let members = members.into_iter().map(|at| Id(node(at))).collect();
-        world.put(self.set_key(database), &Synced { token, primary: Id(node(primary)), members });
+        world.put(self.set_key(database), &Synced::new(token, Id(node(primary)), members));
     }
 
     pub(super) fn may_lead(&self, world: &World, at: usize) -> bool {

@@ -38,7 +38,7 @@ pub(super) fn check_history(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String>
         if step == 0 || world.one_in(10) {
             is_member = !is_member;
             let members = (0..=usize::from(is_member)).map(|at| Id(node(at))).collect();
-            world.put(KEY.into(), &Synced { token: 1, primary: Id(node(0)), members });
+            world.put(KEY.into(), &Synced::new(1, Id(node(0)), members));
         }
         acknowledged.set(acknowledged.get() + 1);
         if is_member {

@@ -184,7 +184,11 @@ impl Links {
         match event {
             Event::Write { revision, in_sync } => {
                 if revision == self.registry.revision {
-                    self.registry = Registered { revision: revision + 1, in_sync: Some(in_sync) };
+                    self.registry = Registered {
+                        revision: revision + 1,
+                        in_sync: Some(in_sync),
+                        max_copies: None,
+                    };
                 }
                 for node in 0..self.replicas.len() {
                     self.command(node, Command::Registered(self.registry.clone()));

@@ -258,7 +258,11 @@ impl World {
     }
 
     pub(super) fn register(&mut self, in_sync: InSync) {
-        self.registry = Registered { revision: self.registry.revision + 1, in_sync: Some(in_sync) };
+        self.registry = Registered {
+            revision: self.registry.revision + 1,
+            in_sync: Some(in_sync),
+            max_copies: None,
+        };
         for node in self.all() {
             let command = DatabaseCommand::Register(self.registry.clone());
             self.inputs.push_back((node, Input::Command(command)));

@@ -101,7 +101,7 @@ pub(super) fn check_sources(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     let mut view = View::default();
     let mut put = |key: Key, value: Vec<u8>| view.take(key.text().as_bytes(), Some(&value));
     let members = in_sync.iter().copied().map(Id).collect();
-    let synced = Synced { token: 1, primary: Id(primary), members };
+    let synced = Synced::new(1, Id(primary), members);
     put(Key::Database(name.clone(), name.clone()), encode(&synced));
     up.iter().for_each(|node| put(Key::Up(*node), Vec::new()));
     if let Some(node) = ahead {

@@ -31,6 +31,7 @@ pub(super) const DRILLS: &[Check] = drills![
     without_replication,
     outdated_replica,
     unread_standby,
+    grown_cluster,
 ];
 
 fn two_databases(world: &mut World) -> Checked<[usize; 3]> {
@@ -388,5 +389,33 @@ fn unread_standby(world: &mut World) -> Checked {
         "a failover does not wait until every replica is read",
         has_lock,
     )?;
+    world.settle()
+}
+
+fn grown_cluster(world: &mut World) -> Checked {
+    let copies = world.rng.any(&[2, 3]);
+    world.add_zone(0);
+    let first = world.join();
+    world.seed(&main());
+    let settings = json!({ "database": { "main": { "path": "a.db", "copies": copies } } });
+    world.create(0, definition("shop", settings), None);
+    world.within(8_000, "a cluster of one node runs with one copy", |it| it.runs_in(0))?;
+
+    let required = |it: &World| it.view(0).required_copies(&it.app, &main());
+    for size in 2..=3 {
+        let delay_ms = world.rng.below(3_000);
+        world.wait(delay_ms)?;
+        let node = world.join();
+        world.nodes[node].disk.reads_until = world.now.after_ms(2_000);
+        let is_unchanged = |it: &World| required(it) == size - 1 && it.runner(0) == Some(first);
+        world.throughout(1_900, "no commit waits for a node that is catching up", is_unchanged)?;
+        world.within(4_000, "the node is in sync", |it| in_sync(it, node))?;
+        require("the copies rise with the set", &copies.min(size), &required(world))?;
+    }
+
+    world.crash(1);
+    world.crash(2);
+    world.throughout(12_000, "lost nodes lower nothing", |it| required(it) == copies)?;
+    world.revive();
     world.settle()
 }

@@ -203,6 +203,16 @@ impl World {
         zone
     }
 
+    /// Adds a node to the only zone, and tells all of its nodes how many they are.
+    pub(super) fn join(&mut self) -> usize {
+        let membership = Membership::new(&mut self.rng);
+        self.nodes.push(Node { membership, ..Node::default() });
+        let size = self.nodes.len();
+        self.boot(size - 1);
+        (0..size).for_each(|node| self.tell(node, Command::ClusterSize(size)));
+        size - 1
+    }
+
     pub(super) fn members(&self, zone: usize) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].zone == zone).collect()
     }

@@ -142,8 +142,8 @@ impl ReplicaFile {
         is_lost: bool,
         is_captured: bool,
     ) -> Result<bool, E> {
+        let is_deferred = is_captured && !is_lost && self.defer_verification(host)?;
         let disk = host.disk();
-        let is_deferred = is_captured && !is_lost && self.defer_verification(disk);
         let taken = if is_deferred { disk.take_captured() } else { disk.take() };
         let error = match taken {
             Ok(is_taken) => {

@@ -22,7 +22,7 @@ impl ReplicaFile {
             // left a commit without an fsync, and only one commit can be redone after a crash.
             self.read_unsynced(host)?;
             // Damage may be the reason for the restart.
-            if !self.defer_verification(host.disk()) {
+            if !self.defer_verification(host)? {
                 self.scrub_all(host)?;
             }
             return host.disk().fsync_wal();

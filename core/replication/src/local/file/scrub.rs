@@ -15,11 +15,15 @@ pub const MAX_BLOCKING_VERIFY_BYTES: u64 = 64 << 20;
 impl ReplicaFile {
     /// Starts verifying a large file in the background, and returns whether it did. The in-sync set
     /// never shrinks below `copies`, so it still has another replica if this one proves damaged.
-    pub(super) fn defer_verification<E: DiskError>(&mut self, disk: &impl Disk<E>) -> bool {
-        let is_deferred = self.copies > 1 && disk.length() > MAX_BLOCKING_VERIFY_BYTES;
+    pub(super) fn defer_verification<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<bool, E> {
+        let is_deferred = host.disk().length() > MAX_BLOCKING_VERIFY_BYTES
+            && host.query(|it, _| it.copy.required_copies() > 1)?;
         // Starting again would keep a program that restarts often from ever being verified.
         self.unverified = is_deferred.then_some(self.unverified.unwrap_or(0));
-        is_deferred
+        Ok(is_deferred)
     }
 
     /// Verifies a replica before a takeover.
@@ -29,7 +33,7 @@ impl ReplicaFile {
         }
         // The open file may be intact, but no longer at the database's path.
         check_untouched(host.disk())?;
-        if self.defer_verification(host.disk()) {
+        if self.defer_verification(host)? {
             host.disk().skip_verification();
             return Ok(());
         }

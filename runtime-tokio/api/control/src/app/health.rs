@@ -571,7 +571,7 @@ mod tests {
         }
         put(Key::Table(name.clone()), encode(&table));
         let (primary, members) = (Id(node(1)), [Id(node(1)), Id(node(9))]);
-        let synced = Synced { token: 1, primary, members: members.into() };
+        let synced = Synced::new(1, primary, members.into());
         put(Key::Database(name.clone(), name.clone()), encode(&synced));
         let unreachable = has_dead_node.then_some(node(9)).into_iter().collect();
         let members = Members { unreachable, ..Members::default() };

@@ -49,7 +49,7 @@ pub(super) fn database(
     DatabaseDoc {
         name: name.to_string(),
         path: database.path.clone(),
-        wanted: u64::from(database.copies),
+        wanted: u64::from(view.required_copies(app, name)),
         files: view
             .app(app)
             .iter()

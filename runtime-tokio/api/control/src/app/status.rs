@@ -93,7 +93,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         deployment: <_>::default(),
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
-        can_lose: LossDoc::all_of(app),
+        can_lose: LossDoc::all_of(view, app),
         state: state.to_owned(),
         ready: ready as u64,
         wanted: wanted as u64,
@@ -133,6 +133,7 @@ fn instance(app: &App, node: NodeId, report: &Report) -> InstanceDoc {
 /// Returns the status of an application when the quorum is unreachable. `here` is the report of
 /// this node's instance, if there is one.
 pub(super) fn local_app_status(
+    view: &View,
     name: &Name,
     app: &App,
     me: NodeId,
@@ -147,7 +148,7 @@ pub(super) fn local_app_status(
         deployment: <_>::default(),
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
-        can_lose: LossDoc::all_of(app),
+        can_lose: LossDoc::all_of(view, app),
         state: "unknown".to_owned(),
         ready: u64::from(here.is_some_and(|report| report.state == State::Ready)),
         wanted: if !app.runs() { 0 } else { app.definition.count.map_or(1, u64::from) },

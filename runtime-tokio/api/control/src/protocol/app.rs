@@ -237,6 +237,11 @@ pub enum AppAsk {
     RemoveSecret {
         name: SecretName,
     },
+    /// Lets every application continue with as many copies as there will be `nodes`, until more have joined.
+    /// Names those that needed more.
+    LimitCopies {
+        nodes: u32,
+    },
     /// Lists the nodes that run applications.
     Nodes,
     /// Changes a node's scheduling settings.
@@ -283,6 +288,9 @@ impl AppAsk {
             AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
             AppAsk::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
             AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
+            AppAsk::LimitCopies { nodes } => {
+                change().audited("limit copies to", &nodes.to_string())
+            }
             AppAsk::Renew { name } => change().audited("renew certificates", name.as_str()),
             AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
             AppAsk::RollbackTo { name, number } => {
@@ -539,8 +547,11 @@ pub struct LossDoc {
 }
 
 impl LossDoc {
-    pub(crate) fn all_of(app: &quorate_core::apps::record::App) -> Vec<LossDoc> {
-        let losses = app.failover_losses().into_iter();
+    pub(crate) fn all_of(
+        view: &quorate_core::apps::record::View,
+        app: &quorate_core::apps::record::App,
+    ) -> Vec<LossDoc> {
+        let losses = app.failover_losses(view).into_iter();
         losses.map(|it| LossDoc { kind: it.kind().to_owned(), what: it.to_string() }).collect()
     }
 }

@@ -28,31 +28,19 @@ pub(in crate::cli) struct Packed {
     upload: Option<(String, File)>,
 }
 
-/// What to do if the artifact has files of its own at a path that should be replicated.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) enum HiddenData {
-    /// `app apply` has always accepted that.
-    Warn,
-    Refuse,
-}
-
 impl Packed {
     /// Reads the definition file `path` and packs its artifact, without contacting a node. Warnings go
     /// to standard error.
     pub(in crate::cli) fn read(path: &Path) -> Result<Packed, Failure> {
-        Packed::of(file::read(path)?, path, HiddenData::Warn)
+        Packed::of(file::read(path)?, path)
     }
 
     /// Like [`read`](Self::read), for the definition that was read from `path`.
-    pub(in crate::cli) fn of(
-        definition: Definition,
-        path: &Path,
-        hidden: HiddenData,
-    ) -> Result<Packed, Failure> {
+    pub(in crate::cli) fn of(definition: Definition, path: &Path) -> Result<Packed, Failure> {
         let artifact = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX));
         let Some(artifact) = artifact else { return Ok(Packed::without_artifact(definition)) };
         let source = path.parent().unwrap_or(path).join(artifact);
-        let (archive, digest) = pack_source(&source, &definition, hidden)?;
+        let (archive, digest) = pack_source(&source, &definition)?;
         Ok(Packed::of_archive(definition, archive, &digest))
     }
 
@@ -88,11 +76,7 @@ impl Packed {
 }
 
 /// Returns the artifact for a file, a directory or an archive, and its digest.
-fn pack_source(
-    source: &Path,
-    definition: &Definition,
-    hidden: HiddenData,
-) -> Result<(File, String), Failure> {
+fn pack_source(source: &Path, definition: &Definition) -> Result<(File, String), Failure> {
     if archive::has_other_format(source, definition) {
         note(&format!(
             "warning: {} is uploaded as one file. To have it extracted, use a .tar, .tar.gz or .zip",
@@ -100,13 +84,13 @@ fn pack_source(
         ));
     }
     let Some(format) = Format::of(source, definition) else {
-        return pack_files(source, definition, hidden);
+        return pack_files(source, definition);
     };
     let extracted = tempfile::tempdir().map_err(|error| no_temporary_file(&error))?;
     format
         .extract(source, extracted.path())
         .map_err(|error| Failure::usage(format!("`artifact`: {}: {error}", source.display())))?;
-    pack_files(extracted.path(), definition, hidden).map_err(|mut failure| {
+    pack_files(extracted.path(), definition).map_err(|mut failure| {
         // The user does not know the temporary directory.
         let temporary = extracted.path().to_string_lossy();
         failure.message = failure.message.replace(&*temporary, &source.to_string_lossy());
@@ -114,13 +98,9 @@ fn pack_source(
     })
 }
 
-fn pack_files(
-    source: &Path,
-    definition: &Definition,
-    hidden: HiddenData,
-) -> Result<(File, String), Failure> {
+fn pack_files(source: &Path, definition: &Definition) -> Result<(File, String), Failure> {
     let exclusions = Exclusions::read(source)?;
-    check_data_paths(source, definition, &exclusions, hidden)?;
+    check_data_paths(source, definition, &exclusions)?;
     let mut archive = tempfile::tempfile().map_err(|error| no_temporary_file(&error))?;
     let mut findings = Findings::default();
     let mut select = |path: &Path, inside: &Path, metadata: &Metadata| {
@@ -149,12 +129,11 @@ fn check_data_paths(
     source: &Path,
     definition: &Definition,
     exclusions: &Exclusions,
-    hidden: HiddenData,
 ) -> Result<(), Failure> {
     for path in definition.linked_paths().filter(|_| definition.dir.is_none() && source.is_dir()) {
         let link = link_above(source, path.as_ref())
             .map_err(|error| Failure::usage(format!("`artifact`: {error}")))?;
-        // A link that is itself a replicated path gets the warning below.
+        // A link that is itself a replicated path is refused below.
         let is_data = |link: &Path| definition.linked_paths().any(|it| link == Path::new(it));
         if let Some(link) = link.filter(|it| !is_data(it) && exclusions.leave_contents(source, it))
         {
@@ -167,18 +146,11 @@ fn check_data_paths(
         if !exclusions.leave_contents(source, path.as_ref()) {
             continue;
         }
-        if hidden == HiddenData::Refuse {
-            return Err(Failure::usage(format!(
-                "the artifact has its own `{path}`, so the program's writes there would not be \
+        return Err(Failure::usage(format!(
+            "the artifact has its own `{path}`, so the program's writes there would not be \
                  replicated, and the next deploy would lose them: add the line `/{path}*` to \
                  `{IGNORE_FILE}`"
-            )));
-        }
-        note(&format!(
-            "warning: the artifact has its own `{path}`, which is not replicated, and which each \
-             deploy replaces. List it in `{IGNORE_FILE}`, or give the program \
-             ${{QUORATE_FILES_1}} or ${{QUORATE_DATABASE_MAIN}}"
-        ));
+        )));
     }
     Ok(())
 }

@@ -12,7 +12,6 @@ use quorate_control::protocol::Failure;
 use quorate_control::protocol::app::AppAsk;
 use quorate_control::protocol::deploy::StackUpload;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::stack::SINGLE_COPY;
 use quorate_core::apps::words::Name;
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_stack::{Compose, Draft, Error, Files, Options, Reading, USUAL_NAMES};
@@ -23,7 +22,6 @@ use crate::cli::app_requests::definition_of;
 use crate::cli::consent::prompt;
 use crate::cli::output::note;
 use crate::cli::remote::images::{self, Built};
-use crate::cli::single_node;
 use inputs::Inputs;
 
 const DOCKERFILE_NOTE: &str = "the container keeps only the data in its image's `VOLUME` paths. Its variables come \
@@ -119,8 +117,7 @@ pub(super) async fn prepare(
     if let Some(built) = &early {
         reading.expose(&built.exposed_ports(&reading.only_image())?);
     }
-    let is_single = single_node::needs_one_copy(data, earlier.as_ref()).await?;
-    let mut draft = draft(&reading, &name, &options, earlier.as_ref(), is_single)?;
+    let mut draft = draft(&reading, &name, &options, earlier.as_ref())?;
     if let Some(earlier) = earlier.as_ref().filter(|_| options.name.is_none()) {
         identity::check(
             earlier,
@@ -181,7 +178,6 @@ fn draft(
     name: &Name,
     options: &StackOptions,
     earlier: Option<&Definition>,
-    is_single: bool,
 ) -> Result<Draft, Failure> {
     let StackOptions { host, web, exclude, replicate, overwrite, release, .. } = options.clone();
     let given = [
@@ -191,7 +187,6 @@ fn draft(
         ("replicate", replicate),
         ("overwrite", overwrite),
         ("release", Vec::from_iter(release)),
-        (SINGLE_COPY, vec![if is_single { "true" } else { "" }.to_owned()]),
     ];
     let given = given.into_iter().filter(|(_, values)| !values.is_empty());
     let mut given: Options = given.map(|(key, values)| (key.to_owned(), values)).collect();

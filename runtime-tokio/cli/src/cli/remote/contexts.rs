@@ -56,9 +56,6 @@ pub(in crate::cli) enum ContextCommand {
 pub(in crate::cli) struct Context {
     /// The nodes' data directory.
     pub(in crate::cli) data: String,
-    /// Whether `setup` has begun to add servers to a single one, and has yet to give the data its copies.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(in crate::cli) is_growing: bool,
     pub(in crate::cli) servers: Vec<Server>,
 }
 
@@ -89,7 +86,7 @@ pub(in crate::cli) struct Target {
 impl Context {
     pub(in crate::cli) fn of(data: &str, destinations: Vec<Destination>) -> Context {
         let servers = destinations.into_iter().map(|ssh| Server { ssh, node: None });
-        Context { data: data.to_owned(), is_growing: false, servers: servers.collect() }
+        Context { data: data.to_owned(), servers: servers.collect() }
     }
 
     /// Finds a server by its destination, or by the host in that.

@@ -6,7 +6,6 @@
 mod binary;
 mod checks;
 mod cluster;
-mod copies;
 mod machine;
 mod release;
 mod removal;

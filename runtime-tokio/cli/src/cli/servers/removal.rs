@@ -3,15 +3,18 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_control::protocol::Failure;
+use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::{Failure, Reply};
+use quorate_control::session::Session;
 use quorate_core::apps::words::Name;
 
 use super::cluster::Cluster;
-use super::copies;
 use super::machine::{Machine, retry};
+use crate::cli::app_requests::wrap_request;
 use crate::cli::consent::require_confirmation;
 use crate::cli::output::note;
 use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server, Target};
+use crate::cli::remote::link;
 use crate::cli::remote::ssh::Destination;
 
 /// Stops the node for good, and sets its data aside, so that the machine can be set up again.
@@ -88,7 +91,7 @@ impl Removal {
         }
         if removal.staying(&cluster).count() == 1 && !removal.is_replaced {
             question +=
-                " One server stays, so the applications restart with one copy of their data.";
+                " One server stays, so the applications continue with one copy of their data.";
         }
         if !yes {
             require_confirmation(&question)?;
@@ -137,7 +140,7 @@ impl Removal {
             if !self.is_replaced {
                 let servers =
                     u32::try_from(self.staying(&cluster).count()).expect("a cluster is small");
-                copies::lower(Target { name: name.to_string(), context }, servers).await?;
+                limit_copies(Target { name: name.to_string(), context }, servers).await?;
             }
             let unseat = || match Cluster::of(&[Machine::probe(&first.ssh)?]) {
                 Some(now) if !now.has_seat(node) => Ok(()),
@@ -210,4 +213,19 @@ fn infer_node(
              this command again"
         ))),
     }
+}
+
+/// Keeps writes from waiting for more copies than there will be `servers`.
+async fn limit_copies(target: Target, servers: u32) -> Result<(), Failure> {
+    let data = link::open(target, true)?;
+    let mut session = Session::open(&data, true).await?;
+    session.ask(wrap_request(AppAsk::LimitCopies { nodes: servers })).await?;
+    while let Some(reply) = session.next().await? {
+        if let Reply::App(AppAnswer::Done { name, .. }) = reply {
+            note(&format!(
+                "`{name}` continues with `copies = {servers}` until another server joins"
+            ));
+        }
+    }
+    session.close().await
 }

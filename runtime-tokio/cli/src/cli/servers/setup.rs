@@ -13,10 +13,10 @@ use super::binary::{Binary, Staged};
 use super::checks::{self, Peer, describe_package, missing_packages};
 use super::cluster::Cluster;
 use super::machine::{Machine, in_parallel, retry};
-use super::{copies, removal};
+use super::removal;
 use crate::cli::consent::require_confirmation;
 use crate::cli::output::note;
-use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server, Target};
+use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server};
 use crate::cli::remote::ssh::Destination;
 
 /// With this setting, a founder whose disk is not mounted would found a second cluster.
@@ -217,11 +217,6 @@ impl Setup {
 
     pub(super) async fn perform(&self, plan: Plan) -> Result<(), Failure> {
         let name = &self.name;
-        if plan.adds_a_server()
-            && Cluster::of(&plan.members).is_some_and(|it| it.seats().len() == 1)
-        {
-            self.mark_growth(true)?;
-        }
         let cluster = self.join(plan).await?;
         let context = Contexts::load()?.get(name)?.clone();
         let is_unlisted =
@@ -231,10 +226,6 @@ impl Setup {
             note(&format!(
                 "the context lacks the member {node}: run `quorate setup` with its server too"
             ));
-        }
-        if cluster.seats().len() > 1 {
-            copies::raise(Target { name: name.to_string(), context }).await?;
-            self.mark_growth(false)?;
         }
         note(&cluster.redundancy(name));
         note(&match Contexts::load()?.chosen(None)?.as_ref() == Some(name) {
@@ -246,12 +237,6 @@ impl Setup {
             }
         });
         Ok(())
-    }
-
-    fn mark_growth(&self, is_growing: bool) -> Result<(), Failure> {
-        Contexts::update(|all| {
-            all.context.get_mut(&self.name).into_iter().for_each(|it| it.is_growing = is_growing);
-        })
     }
 
     /// Records that a machine is a member, there and in the context.

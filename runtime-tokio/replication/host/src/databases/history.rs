@@ -181,14 +181,14 @@ impl BackgroundTasks<'_> {
     /// Returns the replica's position if it has every acknowledged commit. This needs a
     /// linearizable read of the registry, because a partitioned node cannot know it.
     async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
-        let (me, copies) = (self.node_context.node.id(), self.spec.copies);
+        let me = self.node_context.node.id();
         let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
             let entry = machine.replication().registered().in_sync.as_ref();
             let counts = entry.is_some_and(|entry| entry.members.contains(&me));
             // The disk is needed for the first replicas, which the program is waiting for.
             let is_seeding = machine.replication().writes_under().is_some()
                 && !machine.is_attached()
-                && machine.replication().ready_copies() < copies;
+                && machine.replication().ready_copies() < machine.replication().required_copies();
             (counts && !is_seeding && !machine.replication().is_lost())
                 .then(|| machine.replication().stand().position)
         };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::apps::record::Key;
+use quorate_core::apps::record::{Key, Synced};
 use quorate_core::replication::local::{self, Circumstances, Disk, Loaded, Loss, Prepared};
 use quorate_core::replication::{Config, InSync};
 use quorate_core::supervisor::registry::{in_sync, is_left_over};
@@ -84,6 +84,16 @@ pub(super) async fn current_set(
     let (_, item) = read.map_err(DatabaseError::MayBeOldCopy)?;
     let synced = item.map(|item| serde_json::from_slice(&item.value)).transpose();
     Ok(synced?.map(in_sync))
+}
+
+/// Returns the number of replicas that a commit needs, as far as this node knows.
+pub(super) async fn required_copies(
+    NodeContext { node, .. }: &NodeContext,
+    spec: &DatabaseSpec,
+) -> usize {
+    let item = node.cluster().get(spec.key(), Read::Local).await.ok().and_then(|(_, item)| item);
+    let limit = item.and_then(|it| serde_json::from_slice::<Synced>(&it.value).ok()?.max_copies);
+    limit.map_or(spec.copies, |it| spec.copies.min(it as usize))
 }
 
 /// See [`Circumstances::is_new_application`].

@@ -45,8 +45,7 @@ impl BackgroundTasks<'_> {
         mut in_sync_rx: watch::Receiver<Option<Option<InSync>>>,
         publish: impl Fn(CopyReport),
     ) {
-        let (me, wanted, mut file) =
-            (self.node_context.node.id(), self.spec.copies, self.found.subscribe());
+        let (me, mut file) = (self.node_context.node.id(), self.found.subscribe());
         if !self.failed.is_empty() {
             // Leave the previous failure's report in place until the file has been read.
             let _ = file.wait_for(|found| found.status.read).await;
@@ -59,6 +58,7 @@ impl BackgroundTasks<'_> {
         loop {
             let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
                 let (copy, ready) = (machine.replication(), machine.replication().ready_copies());
+                let wanted = copy.required_copies();
                 let short = match machine.is_attached() {
                     true => edge.progress.borrow().short,
                     false => (ready < wanted).then_some((ready, wanted)),

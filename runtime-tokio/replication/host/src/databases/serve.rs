@@ -191,6 +191,7 @@ impl ReplicaTask {
     async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<()> {
         let ReplicaTask { node_context, spec, .. } = self;
         let Loaded { machine, log, mark } = opening::load(node_context, spec).await?;
+        let copies = opening::required_copies(node_context, spec).await;
         let (jobs, todo) = channel();
         let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
@@ -212,7 +213,7 @@ impl ReplicaTask {
         let mut running = quorate_runtime_tokio::host::start(setup).await?;
         let handle = running.handle();
         let disk = spec.disk();
-        let file = ReplicaFile::new(node_context.node.id(), spec.copies, &disk);
+        let file = ReplicaFile::new(node_context.node.id(), copies, &disk);
         let status = file.status().clone();
         let found = watch::Sender::new(FileReport { status: status.clone(), ..Default::default() });
         let file_thread = FileThread {

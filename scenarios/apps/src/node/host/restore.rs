@@ -88,7 +88,7 @@ impl Node {
         let key = Key::Database(app.clone(), self.sites.databases[restore.database].clone());
         restore.phase = Phase::Writing(restore.port.change(Command::Put {
             key: key.text().into(),
-            value: encode(&Synced { token, primary: me, members: [me].into() }).into(),
+            value: encode(&Synced::new(token, me, [me].into())).into(),
             lease: None,
             previous: None,
             fence: Some(Fence { name: Key::App(app.clone()).text().into(), token }),

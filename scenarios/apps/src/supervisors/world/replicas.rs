@@ -92,6 +92,11 @@ impl Replica {
         self.registered.as_ref()?.in_sync.as_ref()
     }
 
+    fn required_copies(&self) -> usize {
+        let limit = self.registered.as_ref().and_then(|it| it.max_copies);
+        limit.map_or(self.copies, |it| self.copies.min(it as usize))
+    }
+
     fn is_primary(&self) -> bool {
         self.token.is_some() && self.set().map(|it| it.token) == self.token
     }
@@ -195,7 +200,7 @@ impl World {
         let joining = replica.write.iter().flat_map(|((_, _, set), _)| &set.members);
         let all: Vec<usize> = members.iter().chain(joining).copied().map(index).collect();
         let is_ready = all.iter().all(|peer| self.follows(node, *peer, database));
-        (is_ready && members.len() >= replica.copies).then_some(all)
+        (is_ready && members.len() >= replica.required_copies()).then_some(all)
     }
 
     fn copy(&mut self, node: usize, database: &Name, peers: &[usize]) {
@@ -322,7 +327,7 @@ impl World {
             members.extend(peers.iter().copied().map(id));
             let is_present = |member: &NodeId| !self.is_gone(node, index(*member));
             let present: BTreeSet<NodeId> = members.iter().copied().filter(is_present).collect();
-            if present.len() >= replica.copies {
+            if present.len() >= replica.required_copies() {
                 members = present;
             }
             self.nodes[node].disk.file(database).is_edited = false;

@@ -69,7 +69,7 @@ fn only_the_last_primary_counts_as_edited_after_a_failure() {
         prepare(disk, Config::default(), Circumstances::new(LogCondition::Missing)).unwrap();
         fs::write(&path, [5; 199]).unwrap();
         let set = |primary| InSync { token: 1, primary, members: [me, other].into() };
-        let registered = Registered { revision: 1, in_sync: primary.map(set) };
+        let registered = Registered { revision: 1, in_sync: primary.map(set), max_copies: None };
         note_stop_after_failure(disk, me, Some(&registered)).unwrap();
         assert_eq!(is_edited(disk), primary == Some(me), "{primary:?}");
     }

@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const FIGURES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The replica's part of the report.
-fn describe(replica: &Replica, me: NodeId, copies: usize, earlier_txid: u64) -> CopyReport {
+fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
     let copy = replica.machine().replication();
     let is_member = copy.registered().in_sync.as_ref().is_some_and(|set| set.members.contains(&me));
     let mut report = CopyReport {
@@ -44,7 +44,9 @@ fn describe(replica: &Replica, me: NodeId, copies: usize, earlier_txid: u64) -> 
     let is_running = replica.machine().is_attached();
     let short = match is_running {
         true => replica.progress().short,
-        false => Some((copy.ready_copies(), copies)).filter(|(have, want)| have < want),
+        false => {
+            Some((copy.ready_copies(), copy.required_copies())).filter(|(have, want)| have < want)
+        }
     };
     if let Some((have, want)) = short {
         let what =
@@ -96,7 +98,6 @@ impl OpenVolume {
         publish: impl Fn(CopyReport),
     ) -> Result<()> {
         let me = self.node_context.node.id();
-        let copies = self.spec.copies;
         let mut status = self.outputs.status.subscribe();
         // The lag is measured against an earlier sample, so that changes in flight do not count.
         let mut earlier_txid = 0;
@@ -107,7 +108,7 @@ impl OpenVolume {
             let unrepaired = self.note_damage().await?;
             let sample = move |replica: &Replica| {
                 let has_set = replica.machine().replication().registered().in_sync.is_some();
-                (describe(replica, me, copies, earlier_txid), replica.position().txid, has_set)
+                (describe(replica, me, earlier_txid), replica.position().txid, has_set)
             };
             let (mut report, txid, has_set) = self.query(sample).await?;
             earlier_txid = txid;
