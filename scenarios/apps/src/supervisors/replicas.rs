@@ -416,6 +416,12 @@ fn grown_cluster(world: &mut World) -> Checked {
     world.crash(1);
     world.crash(2);
     world.throughout(12_000, "lost nodes lower nothing", |it| required(it) == copies)?;
+
+    let mut set = world.view(0).synced(&world.app, &main()).expect("the program has run").clone();
+    set.limit_copies(1);
+    world.put(0, Key::Database(world.app.clone(), main()).text(), encode(&set));
+    world.throughout(2_000, "an operator's limit holds", |it| required(it) == 1)?;
     world.revive();
+    world.within(10_000, "until the nodes return", |it| required(it) == copies)?;
     world.settle()
 }
