@@ -89,6 +89,13 @@ class Files(Case):
         self.assertEqual(self.await_event("done"), ["refused"] * 4 + ["allowed"] * 11 + ["done"])
         retry(lambda: self.assertIn("was refused writes through mmap", str(status(node))))
 
+    def test_a_deploy_that_fails_for_a_refused_call_names_the_way_out(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        definition = self.directory / "shop.toml"
+        run = shell("dd if=/dev/zero of=$QUORATE_FILES_1/log count=1 oflag=dsync && sleep 1000")
+        definition.write_text(f'name = "shop"\nrun = {run}\nfiles = ["data"]')
+        self.assertIn(b"use a `volume`", node.attempt("deploy", definition).stderr)
+
     def test_a_commit_with_a_rollback_journal_is_not_acknowledged(self) -> None:
         (node,) = self.cluster("a", "--apps")
         commit = f'sqlite3 "$QUORATE_FILES_1/$0" "$1; CREATE TABLE IF NOT EXISTS t (x)" && echo $0 >> {self.events}'

@@ -55,6 +55,8 @@ pub(super) enum FileEvent {
     Status(String),
     /// All current warnings for the operator.
     Warnings(Vec<String>),
+    /// Why a call of the program has failed.
+    Refused(String),
     /// The result of [`FileThread::verify`].
     Verified(Verified),
     /// The replicas have the files of the command with this number, which has ended so.
@@ -357,6 +359,9 @@ fn serve(
     }
     // A container's file is recognized by its directory, which may have been new.
     attempts.into_iter().filter_map(|it| answer_attempt(archiver, it)).for_each(Commit::go_on);
+    if let Some(why) = archiver.take_refusal() {
+        reporter.send(FileEvent::Refused(why.to_string()));
+    }
     // A gate that has ended needs no reply.
     commits.into_iter().for_each(|reply| _ = reply.send(()));
     fsyncs.into_iter().for_each(Commit::go_on);

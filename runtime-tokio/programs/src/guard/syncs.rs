@@ -80,6 +80,8 @@ pub(super) struct Syncs {
     has_files: bool,
     /// The last warnings about the directories.
     warnings: Vec<String>,
+    /// Why the last call that `files` refused has failed.
+    refusal: Option<String>,
     usage: Usage,
     /// Whether the warnings have changed since they were last returned, or those of an earlier run may
     /// still be shown.
@@ -137,6 +139,7 @@ impl Syncs {
                 restarter,
                 has_files: spec.files.is_some(),
                 warnings: Vec::new(),
+                refusal: None,
                 usage: Usage::new(spec),
                 are_warnings_due: true,
                 waits,
@@ -220,6 +223,10 @@ impl Syncs {
                         self.are_warnings_due = true;
                         continue;
                     }
+                    if let FileEvent::Refused(why) = event {
+                        self.refusal = Some(why);
+                        continue;
+                    }
                     self.files.take_if(|_| matches!(event, FileEvent::Ended(_)));
                     return Some(SyncEvent::Files(event));
                 }
@@ -245,6 +252,11 @@ impl Syncs {
             self.blocked.insert(self.next, commit);
             return Some(SyncEvent::Commit(self.next, archive.unwrap_or(database)));
         }
+    }
+
+    /// Adds a refused call to the reason for the program's exit. The program itself saw only an error number.
+    pub(super) fn explain(&self, exit: String) -> String {
+        self.refusal.iter().fold(exit, |exit, refusal| format!("{exit}. Before that, {refusal}"))
     }
 
     /// Lets a blocked commit proceed if `may` is true, and otherwise makes it fail.

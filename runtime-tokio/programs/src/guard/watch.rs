@@ -262,6 +262,7 @@ async fn guard() -> io::Result<()> {
                 SyncEvent::Files(FileEvent::Warnings(all)) => {
                     let _ = send(&mut node, &WatchdogEvent::Warnings(all)).await;
                 }
+                SyncEvent::Files(FileEvent::Refused(_)) => unreachable!("`Syncs` keeps a refusal"),
                 SyncEvent::Files(FileEvent::Verified(verified)) => {
                     if let Some(file) = &verified.damaged {
                         file_error = Some(format!("{} is damaged, and is restored from the archive", file.display()));
@@ -304,6 +305,7 @@ async fn guard() -> io::Result<()> {
     if let Some(why) = unsaved.filter(|_| has_run) {
         let _ = send(&mut node, &WatchdogEvent::Unsaved(why)).await;
     }
+    let why = syncs.iter().fold(why, |why, syncs| syncs.explain(why));
     let _ = send(&mut node, &WatchdogEvent::Ended(file_error.unwrap_or(why))).await;
     Ok(())
 }

@@ -217,6 +217,12 @@ impl Archiver {
         Some(self.local.admits(attempt, &path))
     }
 
+    /// Returns the last refusal of [`admits`](Self::admits) since the previous call.
+    #[doc(hidden)]
+    pub fn take_refusal(&mut self) -> Option<Error> {
+        self.local.refused.take()
+    }
+
     /// Reports the first warning that `check` returns for a path, which is relative to its directory.
     #[doc(hidden)]
     pub fn check_names(

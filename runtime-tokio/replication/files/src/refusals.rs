@@ -70,6 +70,7 @@ impl Local {
             },
         };
         self.warnings.add(path, Warning::Refused(what));
+        self.refused = Some(self.refusal(path, Warning::Refused(what)));
         false
     }
 

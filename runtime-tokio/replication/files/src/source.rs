@@ -43,6 +43,8 @@ pub(crate) struct Local {
     pub(crate) warnings: Warnings,
     /// Whether what cannot be replicated is refused, and not only reported.
     pub(crate) is_strict: bool,
+    /// Why a call of the program has failed, until the host has taken that.
+    pub(crate) refused: Option<Error>,
     /// The files whose fsync waits for the current capture, by device and inode number.
     pub(crate) flushed: BTreeSet<(u64, u64)>,
     /// The files that were followed when notifications were lost. A mapping may have changed them
@@ -81,6 +83,7 @@ impl Local {
             watcher: None,
             warnings,
             is_strict: false,
+            refused: None,
             flushed: BTreeSet::new(),
             doubtful: BTreeSet::new(),
             was_interrupted: false,
