@@ -35,7 +35,7 @@ time.sleep(1000)
 
 
 def wanted(node: Node) -> int:
-    return status(node)["databases"][0]["wanted"]
+    return int(status(node)["databases"][0]["wanted"])
 
 
 def sql(statement: str) -> list[str]:
