@@ -28,6 +28,9 @@ const ANSWER_BYTES: usize = 64;
 /// A request is not resent while a link of this speed could still be carrying it.
 const SLOW_BYTES_PER_MS: u64 = 100;
 
+/// Number of times that a change of leader may put a request off.
+const HANDOVER_DEFERRALS: u32 = 5;
+
 /// The unanswered requests of this node's clients.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Requests {
@@ -55,6 +58,8 @@ struct PendingRequest {
     repeat_ms: u64,
     /// Whether an earlier attempt may have executed part of the request.
     retried: bool,
+    /// How often a leader has answered that it was not proposed.
+    deferrals: u32,
 }
 
 impl PendingRequest {
@@ -223,6 +228,7 @@ impl Cluster {
             submitted_to: with,
             repeat_ms,
             retried: again,
+            deferrals: 0,
         };
         self.requests.waiting.insert(serial, waiting);
         self.requests.timers.insert((timer, serial));
@@ -358,6 +364,9 @@ impl Cluster {
     ) {
         let Some(result) = result else {
             self.counters.retried += 1;
+            if let Some(waiting) = self.requests.waiting.get_mut(&serial) {
+                waiting.deferrals += 1;
+            }
             return self.requests.requeue(serial, Some(step.cx.now.after_ms(RETRY_MS)));
         };
         let Some(PendingRequest { ticket, request, retried: again, .. }) =
@@ -494,10 +503,27 @@ impl Cluster {
                 self.counters.unknown += 1;
                 Error::Unknown(self.reach())
             } else {
+                let error = self.explain_timeout(serial, waiting);
                 self.counters.unavailable += 1;
-                Error::Unavailable(self.reach())
+                error
             };
             self.resolve(step, serial, Some(Err(error)));
+        }
+    }
+
+    /// Returns why a request was not proposed in time. A leader that keeps putting a write off has a full log.
+    fn explain_timeout(&self, serial: u64, waiting: &PendingRequest) -> Error {
+        let reach = self.reach();
+        let is_put_off = match self.leading {
+            Some(_) => self.is_log_full(),
+            None => {
+                let is_paused = self.requests.paused.contains(&serial);
+                reach.leader.is_some() && is_paused && waiting.deferrals > HANDOVER_DEFERRALS
+            }
+        };
+        match waiting.request {
+            Request::Change(_) if is_put_off => Error::Busy,
+            _ => Error::Unavailable(reach),
         }
     }
 

@@ -87,6 +87,7 @@ async fn of_node(out: &mut Exposition, state: &Front, caller: &Caller) -> Result
     requests(out, state);
     if let Ok(cluster) = node.cluster().status().await {
         of_cluster(out, &cluster);
+        log_full(out, state, cluster.cluster.is_some()).await;
         feature_level(out, state, cluster.cluster.is_some()).await;
     }
     condition::export(out, state).await;
@@ -566,6 +567,15 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
     )
     .sample(&[("reason", "unavailable")], counters.unavailable)
     .sample(&[("reason", "unknown")], counters.unknown);
+}
+
+async fn log_full(out: &mut Exposition, state: &Front, is_member: bool) {
+    let is_full = state.hosted.node.cluster().is_log_full().await.ok().filter(|_| is_member);
+    out.gauge(
+        "quorate_cluster_log_full",
+        "Whether this node's log is full, so that writes wait for its compaction",
+    );
+    out.optional(is_full.map(u8::from));
 }
 
 /// Exports the progress of a cluster upgrade. A node outside a cluster has no samples.

@@ -65,6 +65,12 @@ impl Cluster {
         Ok(self.handle.peek(|machine| machine.cluster().halted()).await?)
     }
 
+    /// Returns whether this node accepts no entries until its log has been compacted.
+    #[doc(hidden)]
+    pub async fn is_log_full(&self) -> Result<bool, ClusterError> {
+        Ok(self.handle.peek(|machine| machine.cluster().is_log_full()).await?)
+    }
+
     /// Raises the feature level if `error` is for the lack of it, and the cluster may do that by itself.
     /// Returns whether the request should be repeated.
     pub(super) async fn has_raised_level_for(&self, error: &ClusterError) -> bool {

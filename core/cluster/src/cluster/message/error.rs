@@ -49,7 +49,7 @@ pub enum Error {
     Unknown(Reach),
     /// The registry rejected the request and is unchanged.
     Refused(Refusal),
-    /// Too many requests are pending. Nothing was proposed.
+    /// Too many requests are pending, or the log has been full until the deadline. Nothing was proposed.
     Busy,
     /// The request is larger than [`MAX_REQUEST_BYTES`](crate::cluster::MAX_REQUEST_BYTES).
     TooLarge,
@@ -112,7 +112,7 @@ impl fmt::Display for Error {
                  state before retrying; {reach}"
             ),
             Error::Refused(refusal) => refusal.fmt(f),
-            Error::Busy => f.write_str("too many requests are pending: try again later"),
+            Error::Busy => f.write_str("too many requests are pending, or writes arrive faster than the log is compacted: try again later"),
             Error::TooLarge => f.write_str("the request exceeds the limit of 1,048,576 bytes, or three times that from feature level 3"),
             Error::NotAMember(node) => write!(f, "{node:?} is not a member of the cluster"),
             Error::Unreachable(node) => write!(f, "the leader cannot reach {node:?}"),

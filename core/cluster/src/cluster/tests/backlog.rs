@@ -87,7 +87,8 @@ fn writes_wait_for_a_slow_compaction_but_reads_and_renewals_do_not() {
     let mut disk = MemoryDisk::default();
     let lease = net.lease(0, 60_000);
     let error = (0..MAX_PUTS).find_map(|_| net.ask(0, 500, large_put()).err());
-    assert!(matches!(error, Some(Error::Unavailable(_))), "{error:?}");
+    assert_eq!(error, Some(Error::Busy));
+    assert!(net.hosts[0].cluster.is_log_full());
     assert!(net.get(0, "k", Read::Linearizable).unwrap().is_some());
     net.ask(0, 500, Request::KeepAlive { lease }).unwrap();
 
@@ -102,6 +103,24 @@ fn writes_wait_for_a_slow_compaction_but_reads_and_renewals_do_not() {
     assert!(net.hosts[0].answers[&waiting].is_ok());
     let remaining = net.hosts[0].cluster.log().len();
     assert!(remaining < 16, "the manifest's record has repeated {remaining} entries");
+}
+
+#[test]
+fn a_follower_does_not_blame_a_leader_whose_log_is_full() {
+    let mut net = cluster_with_files(3);
+    let mut disks: [MemoryDisk; 3] = Default::default();
+    let leader = net.leader();
+    let follower = net.follower();
+    for _ in 0..MAX_PUTS {
+        if net.ask(leader, 500, large_put()).is_err() {
+            break;
+        }
+        for n in (0..3).filter(|n| *n != leader) {
+            run_file_jobs(&mut net, n, &mut disks[n]);
+        }
+    }
+    assert!(net.hosts[leader].cluster.is_log_full() && !net.hosts[follower].cluster.is_log_full());
+    assert_eq!(net.ask(follower, 1_003, large_put()), Err(Error::Busy));
 }
 
 #[test]
