@@ -24,10 +24,10 @@ impl Definition {
         self.database.keys().find(|name| self.is_archive(name))
     }
 
-    /// Returns the databases in the order in which they are copied. The archive is last, so that it
-    /// has the files that the others refer to.
+    /// Returns the databases in the order in which they are copied. The volumes and the archive are last,
+    /// so that they have the files that the others refer to.
     pub fn copy_order(&self) -> impl Iterator<Item = &Name> {
-        self.database.keys().filter(|name| !self.is_archive(name)).chain(self.archive())
+        self.own_databases().map(|(name, _)| name).chain(self.volume_image()).chain(self.archive())
     }
 
     /// Adds the file archive, unless it is defined or not needed. Deserialization does this.

@@ -1,8 +1,11 @@
 //! The setting `release`: a command, such as a migration, that runs once before a version starts.
 //!
 //! The primary records a release before it runs the command, and again once that has succeeded. After
-//! a crash in between, the command runs again. One that has failed waits for an operator, since it may
-//! have changed some of the data.
+//! a crash in between, the command runs again. One that has failed waits for an operator. In both cases
+//! its changes are [undone](undo) first, where that is safe.
+
+#[doc(hidden)]
+pub mod undo;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,6 +13,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
+use self::undo::{Attempt, Obstacle, Stage};
 use crate::words::Id;
 
 /// The time allowed for a release command, in milliseconds.
@@ -35,6 +39,10 @@ pub struct Releases {
     /// When the latest restore ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored_ms: Option<u64>,
+    /// The latest run of the command, if the application has replicated data.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempt: Option<Attempt>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,8 +157,37 @@ impl Releases {
     /// Like [`finish`](Self::finish), with the time from which restore points have all of its changes.
     pub fn finish_at(&mut self, version: &str, now_ms: u64) {
         self.finish(version);
+        self.keep_changes(Obstacle::Started);
         let own = self.releases.iter_mut().filter(|it| it.version == version);
         own.for_each(|it| it.finished_ms = Some(now_ms));
+    }
+
+    /// Ends an open attempt without undoing it.
+    #[doc(hidden)]
+    pub fn keep_changes(&mut self, why: Obstacle) {
+        if let Some(attempt) = self.attempt.as_mut().filter(|it| it.is_open()) {
+            attempt.stage = Stage::Kept(why);
+        }
+    }
+
+    /// Ends an open attempt whose changes are gone from every in-sync replica.
+    #[doc(hidden)]
+    pub fn on_undone(&mut self) {
+        let Some(attempt) = self.attempt.as_mut().filter(|it| it.is_open()) else { return };
+        attempt.stage = Stage::Undone;
+        // The changes of an earlier attempt of this release may have been kept.
+        if let Some(last) = self.releases.last_mut().filter(|it| it.started_ms == attempt.began_ms)
+        {
+            last.is_undone = true;
+        }
+    }
+
+    /// Returns the time whose state the history of `node` must keep exactly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exact_ms(&self, node: NodeId) -> Option<u64> {
+        let open = self.attempt.as_ref().filter(|it| it.is_open());
+        open.and_then(|it| it.point_ms(node)).or(self.latest_ms())
     }
 
     /// Marks each release that had not finished by `state_ms` to run again. That is the time of the
@@ -237,6 +274,8 @@ impl Releases {
             release.is_undone |= release.started_ms >= at_ms;
         }
         self.abandoned_ms.take_if(|started_ms| *started_ms >= at_ms);
+        // The operator has chosen the data.
+        self.attempt = None;
     }
 }
 

@@ -4,11 +4,14 @@
 //! snapshots have no newer ones, and no other zone may be running it.
 
 pub mod consent;
+#[doc(hidden)]
+pub mod undo;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 
-use crate::record::{App, Moved};
+use crate::deploy::{Change, Deploy, Phase};
+use crate::record::{App, Moved, View};
 use crate::words::{Id, Label};
 
 /// The node on which a backup is restored.
@@ -51,15 +54,23 @@ pub struct Plan {
     pub hold: Option<Hold>,
 }
 
-impl Plan {
-    /// Leaves the application stopped if its snapshots, which reach `shipped_ms`, may be newer than
-    /// the backup: restoring them later would discard its writes. `None` means that they cannot be
-    /// read. Returns whether they may be newer.
+/// Returns whether snapshots that reach `shipped_ms` may be newer than a backup. The application must not start
+/// then: restoring them later would discard its writes. `None` means that they cannot be read.
+#[doc(hidden)]
+#[must_use]
+pub fn may_be_outdated(backup_ms: u64, shipped_ms: Option<u64>) -> bool {
+    shipped_ms.is_none_or(|shipped_ms| shipped_ms > backup_ms)
+}
+
+impl Change {
+    /// Returns whether it makes an application run that does not run in `view`, at once or by a deploy.
     #[doc(hidden)]
-    pub fn hold_for_snapshots(&mut self, backup_ms: u64, shipped_ms: Option<u64>) -> bool {
-        let may_be_newer = shipped_ms.is_none_or(|shipped_ms| shipped_ms > backup_ms);
-        self.app.stopped |= may_be_newer;
-        may_be_newer
+    #[must_use]
+    pub fn starts(&self, view: &View) -> bool {
+        let is_queued = |it: &Deploy| it.phase == Phase::Fetching;
+        let runs = self.app.as_ref().is_some_and(|(app, _)| !app.stopped);
+        view.app(&self.name).is_none_or(|app| app.stopped)
+            && (runs || self.deploys.values().flatten().any(is_queued))
     }
 }
 

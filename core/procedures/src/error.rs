@@ -43,11 +43,13 @@ pub enum Refusal {
     TooNew,
     OnlyWitness,
     RestoreIsUnfinished,
+    Held(String),
     CannotStopOtherZone,
 
     NoData,
     WhichDatabase(Vec<Name>),
     NoSuchDatabase(Name, Vec<Name>),
+    PartsBelongTogether,
     RunsInOtherZone,
     RunsOn(NodeId),
     WaitsForDependency,
@@ -125,6 +127,7 @@ impl Refusal {
         match self {
             Refusal::Missing | Refusal::NoSuchDatabase(..) => RefusalKind::NotFound,
             Refusal::WhichDatabase(_)
+            | Refusal::PartsBelongTogether
             | Refusal::InvalidDefinition(_)
             | Refusal::OtherName(_)
             | Refusal::DataDiffers { .. } => RefusalKind::Usage,
@@ -150,6 +153,7 @@ impl Refusal {
             Refusal::RestoreIsUnfinished => {
                 format!("cannot start or change `{name}`: {}", explain_unfinished_restore(name.as_str()))
             }
+            Refusal::Held(reason) => format!("`{name}` was not started, because its data may be outdated: {reason}"),
             Refusal::CannotStopOtherZone => format!(
                 "`{name}` runs in another zone: stop it there, or stop replicating it to this \
                  zone with `quorate app remove {name}`"
@@ -161,6 +165,10 @@ impl Refusal {
             Refusal::NoSuchDatabase(requested, all) => {
                 format!("`{name}` has no database `{requested}`; its databases are: {}", list(all))
             }
+            Refusal::PartsBelongTogether => format!(
+                "the databases and the files of `{name}` go back in time together, so that no row refers to a \
+                 missing file: leave out `--database`"
+            ),
             Refusal::RunsInOtherZone => {
                 format!("`{name}` runs in another zone: run the command there")
             }

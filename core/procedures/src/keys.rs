@@ -17,6 +17,8 @@ pub(crate) enum Condition {
     Revision(u64),
     /// The lock is still held under this fencing token.
     Fence(Fence),
+    /// Both of these.
+    FencedRevision(u64, Fence),
 }
 
 impl Condition {
@@ -25,6 +27,7 @@ impl Condition {
             Condition::Always => (None, None),
             Condition::Revision(previous) => (Some(previous), None),
             Condition::Fence(fence) => (None, Some(fence)),
+            Condition::FencedRevision(previous, fence) => (Some(previous), Some(fence)),
         }
     }
 }

@@ -6,10 +6,10 @@
 //! interleaves several procedures, fails any of their steps, and drops them at any `await`, as a crash does.
 //!
 //! - [`Registry`] reads and writes the records of applications.
-//! - [`lifecycle`] starts and stops an application.
+//! - [`lifecycle`] starts and stops an application, and [`start`] decides whether a stopped one may start.
 //! - [`restore`] replaces its databases, while a [`mark`] keeps it from starting.
 //! - [`backup`] ships its snapshots and increments, and deletes the expired ones.
-//! - [`release`] runs its release command, and [`jobs`] its scheduled commands.
+//! - [`release`] runs its release command, [`undo`] takes back one that has failed, and [`jobs`] runs its scheduled commands.
 //! - [`certificates`] orders the ingress's certificates, and [`secrets`] passes secrets on to other nodes.
 //! - [`zones`] links the application to other clusters, and unlinks it.
 //! - [`take_over`] admits data that a node already has, and [`artifacts`] prunes old versions.
@@ -39,7 +39,9 @@ mod registry;
 pub mod release;
 pub mod restore;
 pub mod secrets;
+pub mod start;
 pub mod take_over;
+pub mod undo;
 pub mod zones;
 
 pub use error::{Error, Naming, Refusal, RefusalKind, ShortIds, explain_unfinished_restore};

@@ -43,6 +43,7 @@ pub async fn perform<C: Connection, E>(
 ) -> Result<bool, Error<E>> {
     if matches!(action, Action::Start | Action::Restart) {
         check_not_restoring(registry, name).await?;
+        crate::start::admit(registry, name).await?;
     }
     let mut was_stopped = false;
     let next = |existing: Option<App>, revision| {

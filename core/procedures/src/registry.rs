@@ -15,7 +15,7 @@ use quorate_apps::ring::registry::{Owner, RingKey, Seat};
 use quorate_apps::words::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::{self, Read, Request};
-use quorate_cluster::registry::{self, Command, Item, Reply};
+use quorate_cluster::registry::{self, Command, Fence, Item, Reply};
 use quorate_machine::NodeId;
 use quorate_supervisor::registry::{write_app, write_change, write_update};
 use serde::Serialize;
@@ -203,6 +203,19 @@ impl<C: Connection> Registry<C> {
         key: &str,
         change: impl Fn(&mut R) -> T,
     ) -> Result<T, ClusterError> {
+        self.update_fenced(key, None, change).await
+    }
+
+    /// Like [`update`](Self::update), but with a `fence` it writes only while that lock is held.
+    pub(crate) async fn update_fenced<R, T>(
+        &self,
+        key: &str,
+        fence: Option<&Fence>,
+        change: impl Fn(&mut R) -> T,
+    ) -> Result<T, ClusterError>
+    where
+        R: Clone + Default + PartialEq + Serialize + DeserializeOwned,
+    {
         let mut attempts = 0;
         loop {
             let (_, item) = self.cluster.get_key(key, Read::Linearizable).await?;
@@ -213,7 +226,11 @@ impl<C: Connection> Registry<C> {
             if record == before {
                 return Ok(result);
             }
-            let unchanged = Condition::Revision(item.map_or(0, |item| item.mod_revision));
+            let revision = item.map_or(0, |item| item.mod_revision);
+            let unchanged = match fence {
+                Some(fence) => Condition::FencedRevision(revision, fence.clone()),
+                None => Condition::Revision(revision),
+            };
             attempts += 1;
             match self.cluster.put_key(key, encode(&record), unchanged).await {
                 Err(error) if conflict(&error).is_some() && attempts < MAX_ATTEMPTS => {}

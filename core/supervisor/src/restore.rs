@@ -1,8 +1,8 @@
 //! Decides to which time each database of an application is restored.
 //!
 //! A node records restore points some seconds apart, and for each database separately. The file
-//! archive is therefore restored first, and the databases then go back to the time up to which it is
-//! complete, so that no row refers to a missing file. The points from just before a release need no
+//! archive and the volumes are therefore restored first, and the databases then go back to the time up to which
+//! those are complete, so that no row refers to a missing file. The points from just before a release need no
 //! such margin: no program ran while they were recorded.
 
 use quorate_apps::release::Releases;
@@ -22,6 +22,8 @@ pub struct RestoreTimes {
     is_exact: bool,
     /// Restore points before this time may be an hour apart.
     hourly_until_ms: u64,
+    /// The period of which the next database keeps one restore point, if it has tiers of its own.
+    period_ms: u64,
 }
 
 impl RestoreTimes {
@@ -31,13 +33,34 @@ impl RestoreTimes {
         let is_exact = releases.and_then(|all| all.node_at(requested_ms)) == Some(node);
         bug!(exact_restore_gets_a_margin => let is_exact = false);
         let (next_ms, complete_ms) = (requested_ms, requested_ms);
-        RestoreTimes { requested_ms, now_ms, next_ms, complete_ms, is_exact, hourly_until_ms: 0 }
+        RestoreTimes {
+            requested_ms,
+            now_ms,
+            next_ms,
+            complete_ms,
+            is_exact,
+            hourly_until_ms: 0,
+            period_ms: 0,
+        }
     }
 
     /// Notes that the restore points before `until_ms` may be an hour apart.
     #[doc(hidden)]
     pub fn on_hourly_points(&mut self, until_ms: u64) {
         self.hourly_until_ms = self.hourly_until_ms.max(until_ms);
+    }
+
+    /// Notes that the next database keeps only the last restore point of each `period_ms` around that time.
+    #[doc(hidden)]
+    pub fn set_period(&mut self, period_ms: u64) {
+        self.period_ms = period_ms;
+    }
+
+    /// Returns the requested time, if this node has the exact state at it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exact_ms(&self) -> Option<u64> {
+        self.is_exact.then_some(self.requested_ms)
     }
 
     /// Returns the time to which the next database is restored.
@@ -54,6 +77,7 @@ impl RestoreTimes {
             return HOUR_MS + resolution_ms(0);
         }
         resolution_ms(self.now_ms.saturating_sub(self.next_ms))
+            .max(self.period_ms + resolution_ms(0))
     }
 
     /// Returns the time by which any change up to [`next_ms`](Self::next_ms) has been recorded, or the
@@ -65,7 +89,7 @@ impl RestoreTimes {
 
     /// Notes the times of the next database's restore points for [`next_ms`](Self::next_ms) and, if it
     /// has one, for [`recorded_by_ms`](Self::recorded_by_ms).
-    pub fn on_points(&mut self, is_archive: bool, point_ms: u64, later_point_ms: Option<u64>) {
+    pub fn on_points(&mut self, has_files: bool, point_ms: u64, later_point_ms: Option<u64>) {
         if self.is_exact {
             return;
         }
@@ -73,7 +97,7 @@ impl RestoreTimes {
         let checked_ms = if is_latest { self.recorded_by_ms() } else { self.next_ms };
         let complete_ms = checked_ms.saturating_sub(self.resolution_ms()).max(point_ms);
         self.complete_ms = self.complete_ms.min(complete_ms);
-        if is_archive {
+        if has_files {
             self.next_ms = complete_ms;
         }
     }

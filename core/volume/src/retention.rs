@@ -45,6 +45,13 @@ impl Retention {
         ]
     }
 
+    /// Returns the period of which one point is kept at the age `age_ms`, in milliseconds.
+    #[must_use]
+    pub fn period_ms(&self, age_ms: u64) -> u64 {
+        let tier = self.tiers().into_iter().find(|(limit_ms, _)| age_ms <= *limit_ms);
+        tier.expect("the last tier has no limit").1
+    }
+
     pub(crate) fn surplus(&self, points: &[Point], history_bytes: u64) -> Option<Surplus> {
         let age_ms = |point: &Point| self.now_ms.saturating_sub(point.at_ms);
         // The oldest point stands for the time until the next.
@@ -55,8 +62,7 @@ impl Retention {
         }
         // Of each period, the last point stays: it has what was written during it.
         points.array_windows().find_map(|[earlier, point, next]| {
-            let (_, period_ms) =
-                self.tiers().into_iter().find(|(limit_ms, _)| age_ms(next) <= *limit_ms)?;
+            let period_ms = self.period_ms(age_ms(next));
             let is_exact = self.exact_ms.is_some_and(|at| (point.at_ms..next.at_ms).contains(&at));
             let is_close = point.at_ms / period_ms == next.at_ms / period_ms;
             let between = Surplus::Between { earlier: earlier.number, point: point.number };

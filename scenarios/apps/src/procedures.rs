@@ -5,6 +5,7 @@ mod backups_retention;
 mod backups_shipping;
 mod certificates;
 mod commands;
+mod instants;
 mod jobs;
 mod new_node;
 mod records;
@@ -12,6 +13,7 @@ mod releases;
 mod restores;
 mod secrets;
 mod site;
+mod undos;
 mod versions;
 mod waiting;
 mod world;
@@ -21,7 +23,7 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 13] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
     procedure_commands "versions are deployed and applied during earlier deploys, and to a stopped application" [];
@@ -33,6 +35,8 @@ pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "procedures", Functions;
     procedure_shipping "a primary ships snapshots and increments, while uploads fail or arrive late, it restarts, and the location is emptied" ["shipped", "upload failed"];
     procedure_retention "retention runs while primaries and an operator store snapshots and increments" ["snapshot deleted"];
     procedure_backup_parts "a backup copies databases from replicas that fail in the middle" ["complete", "incomplete"];
+    procedure_undos "failed release commands are undone, while nodes crash or lose the lock, and clients and an operator write" *undos::MARKS;
+    procedure_instants "a database goes back in time with a volume or files, which have restore points of their own" [];
 };
 
 fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
@@ -41,6 +45,14 @@ fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
 
 fn procedure_releases(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, releases::check, 10)
+}
+
+fn procedure_undos(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, undos::check, 2)
+}
+
+fn procedure_instants(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, |rng, _| instants::check(rng), 20)
 }
 
 fn procedure_commands(seed: u64) -> (Functions, Plan<Case>) {

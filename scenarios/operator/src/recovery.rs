@@ -297,7 +297,7 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
             deploys::set_secret(world, primary).await;
         }
     } else if status["state"] == "stopped" || status["state"] == "failed" {
-        world.run(primary, "app start shop").await;
+        world.run(primary, "app start shop --force").await;
     } else if (advice.contains("put the file back") || advice.contains("from the previous path"))
         && std::mem::take(&mut world.shop.borrow_mut().has_moved)
     {

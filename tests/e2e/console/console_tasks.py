@@ -23,6 +23,7 @@ def run_an_application(site: Site, console: Console) -> None:
     editor.fill('name = "worker"\nrun = ["sleep", "1000000"]')
     console.confirm("Run", "quorate app apply")
     console.shows("singleton, 1 of 1 ready")
+    expect(console.main.get_by_role("button", name="Roll back")).to_have_count(0)
     assert len(site.ready_on("worker")) == 1
     site.audited("define application", "worker")
 
@@ -51,6 +52,7 @@ def find_why_an_application_is_down(_: Site, console: Console) -> None:
 def roll_back(site: Site, console: Console) -> None:
     console.go("Applications", "worker")
     console.press("Roll back")
+    expect(console.dialog).to_contain_text("Roll back worker to deploy 1?")
     console.confirm("Roll back", "quorate app rollback worker")
     assert "sleep" in site.ada.run("app", "show", "worker")
     until("worker runs again", lambda: site.ready_on("worker"))

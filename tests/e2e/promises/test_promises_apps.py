@@ -102,34 +102,32 @@ class Releases(Case):
         self.node("b", "--apps").run("backup", "restore", self.directory / "backup")
         self.assertEqual(self.await_event("start", 2), ["release", "start"] * 2)
 
-    def fail_twice(self, *, deploys_again: bool) -> Node:
-        """Runs two releases that each add one to `x` and fail, and rolls back."""
+    def test_each_attempt_of_a_release_begins_with_the_same_data(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        self.apply(node, self.program(), DATABASE)
+        self.await_ready(node)
+        query(node, "CREATE TABLE t (x); INSERT INTO t VALUES (0)")
+        script = f"{SQL} 'UPDATE t SET x = x + 1 RETURNING x' >> {self.events}; exit 1"
+        self.apply(node, self.program(), DATABASE, self.release(script))
+        for attempt in (1, 2):
+            self.await_event("1", attempt)
+            retry(lambda: self.assertRegex(str(status(node)), "release.*(failed|exited)"))
+            node.attempt("app", "restart" if attempt == 1 else "rollback", "shop")
+        self.await_event("start", 2)
+        self.await_ready(node)
+        self.assertEqual(query(node, "SELECT x FROM t"), ["0"])
+
+    def test_after_two_failed_deploys_a_restore_gives_the_time_before_each(self) -> None:
         (node,) = self.cluster("a", "--apps")
         self.apply(node, self.program(), DATABASE)
         self.await_ready(node)
         query(node, "CREATE TABLE t (x); INSERT INTO t VALUES (0)")
         for attempt in (1, 2):
-            if attempt == 1 or deploys_again:
-                release = self.release(f"{SQL} 'UPDATE t SET x = x + 1'; exit {attempt}")
-                self.apply(node, self.program(), DATABASE, release)
-            else:
-                node.attempt("app", "restart", "shop")
-            self.await_event("release", attempt)
-            retry(lambda: self.assertRegex(str(status(node)), "release.*(failed|exited)"))
-        node.run("app", "rollback", "shop")
-        self.await_event("start", 2)
-        self.await_ready(node)
-        self.assertEqual(query(node, "SELECT x FROM t"), ["2"])
-        return node
-
-    def test_a_restore_undoes_all_attempts_of_one_deploy(self) -> None:
-        node = self.fail_twice(deploys_again=False)
-        node.run("app", "restore", "shop", "--before-release", "--yes")
-        self.await_event("start", 3)
-        self.assertEqual(query(node, "SELECT x FROM t"), ["0"])
-
-    def test_after_two_failed_deploys_a_restore_gives_the_time_before_each(self) -> None:
-        node = self.fail_twice(deploys_again=True)
+            # The command succeeds and the program fails, so its changes remain.
+            release = self.release(f"{SQL} 'UPDATE t SET x = x + 1'")
+            self.apply(node, f"run = {shell(f'exit {attempt}')}", DATABASE, release, "update = {}")
+            self.await_event("start", 1 + attempt)
+            self.await_ready(node)
         refusal = node.attempt("app", "restore", "shop", "--before-release", "--yes")
         self.assertEqual(refusal.returncode, 4)
         self.assertEqual(query(node, "SELECT x FROM t"), ["2"])
@@ -137,7 +135,7 @@ class Releases(Case):
         self.assertEqual(len(times), 2, refusal.stderr)
         for attempts, at in enumerate(times):
             node.run("app", "restore", "shop", "--at", at, "--yes")
-            self.await_event("start", 3 + attempts)
+            self.await_event("start", 4 + attempts)
             self.assertEqual(query(node, "SELECT x FROM t"), [str(attempts)])
 
 

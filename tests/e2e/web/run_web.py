@@ -306,6 +306,7 @@ def a_release_runs_once_and_can_be_undone(site: Site) -> None:
     site.await_warning("its release command exited with code 1")
     await_version(site, "2")
     assert "no such column" in ada.run("app", "logs", "notes", "--job", "release")
+    assert site.ask(ada, "/notes") == ["migrated", "later"]
     site.await_primary().run("app", "restore", "notes", "--before-release", "--yes")
     assert site.ask(ada, "/notes") == ["migrated", "later"]
 

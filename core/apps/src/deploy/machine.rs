@@ -18,13 +18,15 @@ use super::instances::{
 use super::{Cause, Change, Deploy, Kind, Phase, awaits_first_version, ready_versions, start};
 use crate::definition::Definition;
 use crate::record::update::{self, Update};
-use crate::record::{App, View};
+use crate::record::{App, State, View};
 use crate::strategy::Policy;
 use crate::update::{Trial, roll_back};
 use crate::words::{Id, Name, Span};
 
 /// Maximum wait for a standby that the previous deploy has only just released, in milliseconds.
 const SPARE_WAIT_MS: u64 = 15_000;
+/// Time that a failed version gets to begin another start, which undoes its release command, in milliseconds.
+const UNDO_WAIT_MS: u64 = 30_000;
 
 /// What a decision is based on.
 #[derive(Clone, Copy, Debug)]
@@ -90,8 +92,8 @@ struct Watch {
     started: Time,
     /// The instances that count, and since when they have been these.
     passing: (Vec<(NodeId, u64)>, Time),
-    /// The first failure. Its report disappears if the instance is moved.
-    failure: Option<Cause>,
+    /// The first failure, and when it was seen. Its report disappears if the instance is moved.
+    failure: Option<(Cause, Time)>,
     /// The number of failures that each node had when a build that was already running came under watch.
     earlier_failures: Vec<(NodeId, u32)>,
     /// Since when no instance has been running, or even starting.
@@ -297,9 +299,10 @@ impl Deployer {
         let now = at.now;
         self.watch.take_if(|watch| watch.subject != subject);
         let watch = self.watch.get_or_insert_with(|| Watch::new(at, subject));
-        watch.failure = watch.failure.take().or_else(|| watch.find_failure(at));
-        if let Some(cause) = &watch.failure {
-            return Verdict::Failed(cause.clone());
+        watch.failure = watch.failure.take().or_else(|| Some((watch.find_failure(at)?, now)));
+        if let Some((cause, since)) = &watch.failure {
+            let undone_by = wait_for_undo(at, *since).filter(|_| subject.0 != Stage::Rollback);
+            return undone_by.map_or_else(|| Verdict::Failed(cause.clone()), Verdict::Pending);
         }
         let Sighting { passing, required, policy } = sighting;
         let count = passing.len();
@@ -311,8 +314,8 @@ impl Deployer {
             let until = watch.passing.1.after_ms(policy.observe.0);
             return if until <= now { Verdict::Passed } else { Verdict::Pending(until) };
         }
-        // A release command has a time limit of its own.
-        if at.view.is_releasing(at.name) {
+        // A release command has a time limit of its own, and undoing it takes as long as the data needs.
+        if at.view.is_releasing(at.name) || is_undoing(at) {
             watch.started = now;
         }
         watch.down = is_down(at.view, at.name).then(|| watch.down.unwrap_or(now));
@@ -359,6 +362,20 @@ impl Watch {
         let (node, report) = new.find(|(_, it)| stage == Stage::Trial || !it.is_stable())?;
         Some(Cause { why: report.why.clone(), node: Some(Id(node)) })
     }
+}
+
+fn is_undoing(at: &Moment<'_>) -> bool {
+    at.view.has_open_attempt(at.name)
+        && at.view.reports(at.name).any(|(_, it)| it.state == State::Starting)
+}
+
+/// Returns until when a deploy that has failed at `since` leaves its version in place. Only a start undoes a
+/// release command, and none would follow if giving up stops the application.
+fn wait_for_undo(at: &Moment<'_>, since: Time) -> Option<Time> {
+    let deploy = at.view.active_deploy(at.name).filter(|it| it.kind == Kind::Deploy)?;
+    let would_stop = deploy.starts || at.view.update(at.name).is_none();
+    let until = if is_undoing(at) { at.now } else { since }.after_ms(UNDO_WAIT_MS);
+    (would_stop && at.view.has_open_attempt(at.name) && at.now < until).then_some(until)
 }
 
 /// Returns how long `next` waits for what it needs to start beside the current version: an instance of

@@ -35,6 +35,11 @@ pub trait History {
     async fn hourly_until_ms(&self, _: &App, _database: &Name) -> Result<u64, Self::Error> {
         Ok(0)
     }
+
+    /// Returns the period of which a volume keeps one restore point at the age `age_ms`, or 0 for a database.
+    fn period_ms(&self, _: &App, _database: &Name, _age_ms: u64) -> u64 {
+        0
+    }
 }
 
 /// One database of a restore.
@@ -60,6 +65,14 @@ pub struct Plan {
     pub token: Option<u64>,
     pub(super) times: RestoreTimes,
     pub(super) lock_timeout_ms: u64,
+}
+
+impl Plan {
+    /// Returns the time of the restored state, unless that is a file's. A restore to it chooses the same points.
+    #[must_use]
+    pub fn instant_ms(&self) -> Option<u64> {
+        self.times.exact_ms().or(self.targets.iter().filter_map(|it| it.point_ms).max())
+    }
 }
 
 /// Plans the restore of the `requested` database, or of all that belong together, to the time `at_ms`.
@@ -96,8 +109,8 @@ pub async fn plan<C: Connection, H: History>(
     let token = token_here(&view, app, me)?;
     let mut targets = Vec::new();
     for database in databases {
-        let is_archive = app.definition.is_archive(database);
-        bug!(restore_leaves_the_files => if is_archive && requested.is_none() { continue });
+        let has_files = app.definition.is_archive(database) || app.definition.is_image(database);
+        bug!(restore_leaves_the_files => if has_files && requested.is_none() { continue });
         if token.is_none() {
             check_sole_replica(&view, name, database, me)?;
         }
@@ -107,9 +120,11 @@ pub async fn plan<C: Connection, H: History>(
         let point_ms = point_ms.map_err(Error::Host)?;
         targets.push(Target { database: database.clone(), at_ms, point_ms });
         if let Some(point_ms) = point_ms {
+            let age_ms = now_ms.saturating_sub(times.next_ms());
+            times.set_period(history.period_ms(app, database, age_ms + MERGE_MARGIN_MS));
             let later_ms = Some(times.recorded_by_ms());
             let later = history.restore_point(app, database, later_ms, Vec::new()).await;
-            times.on_points(is_archive, point_ms, later.ok().flatten());
+            times.on_points(has_files, point_ms, later.ok().flatten());
             at_ms = Some(times.next_ms());
         }
     }
@@ -117,8 +132,8 @@ pub async fn plan<C: Connection, H: History>(
     Ok(Plan { app: app.clone(), targets, token, times, lock_timeout_ms })
 }
 
-/// Returns the requested database, or the only one. An application with `files` or volumes goes back in
-/// time as a whole, and its archive comes first.
+/// Returns the requested database, or the only one. An application goes back in time as a whole, and its
+/// files come first. Only a database that can refer to no file may go back alone.
 fn select<'a>(
     app: &'a App,
     requested: Option<&'a Name>,
@@ -129,10 +144,13 @@ fn select<'a>(
     let names = || all.iter().copied().cloned().collect();
     match (requested, &all[..]) {
         (_, []) => Err(Refusal::NoData),
-        (None, _) if has_files && is_by_time => Ok(all.into_iter().rev().collect()),
+        (None, _) if is_by_time => Ok(all.into_iter().rev().collect()),
         (None, [only]) => Ok(vec![only]),
         (None, _) => Err(Refusal::WhichDatabase(names())),
-        (Some(requested), _) if all.contains(&requested) => Ok(vec![requested]),
-        (Some(requested), _) => Err(Refusal::NoSuchDatabase(requested.clone(), names())),
+        (Some(requested), _) if !all.contains(&requested) => {
+            Err(Refusal::NoSuchDatabase(requested.clone(), names()))
+        }
+        (Some(_), [_, _, ..]) if has_files && is_by_time => Err(Refusal::PartsBelongTogether),
+        (Some(requested), _) => Ok(vec![requested]),
     }
 }

@@ -6,6 +6,7 @@ use quorate_cluster::client::Connection;
 
 use crate::lifecycle::{self, Action};
 use crate::mark::{Failed, Mark};
+use crate::start::set_hold;
 use crate::{Error, Registry};
 
 /// The backup's databases, as files on this node.
@@ -17,12 +18,14 @@ pub trait SavedDatabases {
     async fn restore(&self, database: &Name, is_confirmed: bool) -> Result<(), Self::Error>;
 }
 
-/// Replaces the application `before`, if there is one, with `saved`, and leaves it stopped.
+/// Replaces the application `before`, if there is one, with `saved`, and leaves it stopped. If the saved data
+/// is outdated, it is [held](crate::start) for the reason `hold`.
 pub async fn replace<C: Connection, D: SavedDatabases>(
     registry: &Registry<C>,
     databases: &D,
     saved: &App,
     before: Option<&App>,
+    hold: Option<&str>,
 ) -> Result<(), Error<D::Error>> {
     let name = &saved.definition.name;
     if before.is_some() {
@@ -30,8 +33,11 @@ pub async fn replace<C: Connection, D: SavedDatabases>(
     }
     // Even one database needs the mark, because the saved definition may not fit the current data.
     let mark = Mark::set(registry.cluster(), name).await?;
-    let result = replace_marked(registry, databases, saved, before).await;
-    mark.end(registry.cluster(), result).await
+    let replace = async {
+        replace_marked(registry, databases, saved, before).await?;
+        set_hold(registry.cluster(), name, hold).await.map_err(|it| Failed::Halfway(it.into()))
+    };
+    mark.end(registry.cluster(), replace.await).await
 }
 
 async fn replace_marked<C: Connection, D: SavedDatabases>(

@@ -15,6 +15,7 @@ use quorate_cluster::client::{ClusterError, Connection};
 
 use super::planning::{Plan, Target};
 use crate::mark::{Failed, Mark};
+use crate::start::set_hold;
 use crate::{Error, Refusal, Registry};
 
 /// The time for which a program may wait to start again, after the time that it has to stop, in milliseconds.
@@ -177,6 +178,10 @@ impl<S> Staged<S> {
         }
         if plan.token.is_none() {
             start_from_here(registry, plan.name()).await?;
+        }
+        // An earlier state of outdated data is outdated too, but a file may have replaced all of it.
+        if plan.app.definition.database.len() == 1 && plan.targets[0].at_ms.is_none() {
+            set_hold(cluster, plan.name(), None).await?;
         }
         let now_ms = cluster.wall().0;
         Ok(plan.update_releases(registry, |all| all.on_restored(now_ms)).await?)

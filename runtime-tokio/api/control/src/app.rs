@@ -9,7 +9,7 @@ mod deploys;
 mod exec;
 mod existing_data;
 mod health;
-pub(crate) mod holds;
+mod holds;
 mod images;
 mod logs;
 mod moves;
@@ -73,15 +73,7 @@ pub(super) async fn answer(
     let timeout = Duration::from_millis(timeout_ms);
     let registry = Registry::new(hosted.node.cluster().with_timeout(timeout));
     let apps = Apps { hosted, registry, replies };
-    let settled = holds::settled_by(&request);
-    dispatch(&apps, request).await?;
-    if let Some(name) = settled
-        && let Err(error) = holds::release(apps.registry.cluster(), &name).await
-    {
-        // The request itself has succeeded.
-        tracing::warn!(app = %name, %error, "cannot remove the reason for an earlier stop");
-    }
-    Ok(())
+    dispatch(&apps, request).await
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm for each request")]
@@ -148,7 +140,7 @@ async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
         AppAsk::Restart { name } => apps.perform(&name, Action::Restart).await,
         AppAsk::Stop { name } => apps.perform(&name, Action::Stop).await,
         AppAsk::ForceStop { name, node } => apps.force_stops(name, node).await,
-        AppAsk::Start { name } => apps.perform(&name, Action::Start).await,
+        AppAsk::Start { name, force } => apps.start(&name, force).await,
         AppAsk::Remove { name } => apps.remove(&name).await,
         AppAsk::Restore { name, database, at_ms, from, yes } => {
             let source = restore::source(at_ms, from)?;

@@ -164,6 +164,9 @@ pub(super) enum AppCommand {
         /// Wait until it is ready, and fail if it is not
         #[arg(long)]
         wait: bool,
+        /// Accept the data of a restored backup, although it may be outdated
+        #[arg(long)]
+        force: bool,
     },
     /// Restore an application's volumes or SQLite database to a point in time or from a file. A time works on
     /// any node, and a file on the primary; the replicas follow
@@ -180,7 +183,7 @@ pub(super) enum AppCommand {
         /// Restore from this SQLite file, or this snapshot or image of volumes, on the local machine
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
-        /// The database to restore, if the application has several
+        /// The database that the file replaces, if the application has several
         #[arg(long, value_name = "NAME")]
         database: Option<Name>,
         /// Do not ask for confirmation
@@ -344,9 +347,9 @@ pub(super) async fn run(
             let request = (name.clone(), AppAsk::Stop { name });
             return stops::request(data, request, wait, out).await.map(success);
         }
-        AppCommand::Start { name, wait: false } => AppAsk::Start { name },
-        AppCommand::Start { name, wait: true } => {
-            ask(data, wrap_request(AppAsk::Start { name: name.clone() }), out).await?;
+        AppCommand::Start { name, wait: false, force } => AppAsk::Start { name, force },
+        AppCommand::Start { name, wait: true, force } => {
+            ask(data, wrap_request(AppAsk::Start { name: name.clone(), force }), out).await?;
             AppAsk::AwaitReady { name, node: None }
         }
         AppCommand::Remove { name, force } => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::jobs::{Job, Outcome};
+use quorate_core::apps::release::undo::Companion;
 use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS};
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::jobs::{Worker, schedule};
@@ -20,6 +21,7 @@ use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep, timeout};
 
 use quorate_platform::clock::boot_ns;
+use quorate_programs::backend::stack::commands::BEFORE_RELEASE;
 use quorate_programs::guard::Exit;
 use quorate_programs::guard::commands::{SideCommand, Streams};
 use quorate_replica_host::databases::Database;
@@ -139,6 +141,8 @@ pub(crate) enum ReleaseError {
     Command(#[from] CommandError),
     #[error("it was not started, because the data from before this deploy cannot be kept: {0}")]
     RestorePoint(DatabaseError),
+    #[error("the process that stops its services before the release command {0}")]
+    NotIsolated(Exit),
     #[error("the commits of its release command were not replicated: {0}")]
     Replicas(DatabaseError),
     #[error("its release command was stopped, because the node has lost contact with the cluster")]
@@ -155,6 +159,8 @@ pub(crate) struct Held<'a> {
     /// The release command for this node.
     pub(crate) run: Vec<String>,
     pub(crate) databases: &'a [Database],
+    pub(crate) token: u64,
+    pub(crate) companions: Vec<Companion>,
 }
 
 impl Held<'_> {
@@ -173,6 +179,24 @@ impl Held<'_> {
 impl HeldProgram for Held<'_> {
     type Error = ReleaseError;
     type Exit = Exit;
+
+    fn token(&self) -> u64 {
+        self.token
+    }
+
+    fn companions(&self) -> &[Companion] {
+        &self.companions
+    }
+
+    async fn isolate(&self) -> Result<(), ReleaseError> {
+        let Definition { stack: Some(_), release, .. } = self.definition else { return Ok(()) };
+        let run = [BEFORE_RELEASE.to_owned()].into_iter().chain(release.first().cloned()).collect();
+        let streams = Streams::Recorded(OUTPUT_NAME.to_owned());
+        match self.program.run(SideCommand { run, streams }).await?.ended().await? {
+            Exit::Code(0) => Ok(()),
+            exit => Err(ReleaseError::NotIsolated(exit)),
+        }
+    }
 
     fn has_pending_restore(&self) -> bool {
         self.databases.iter().any(Database::has_pending_restore)

@@ -56,6 +56,7 @@ mod steps;
 mod support;
 pub mod timeline;
 mod tokens;
+mod undo;
 pub mod usage;
 
 pub mod artifact {

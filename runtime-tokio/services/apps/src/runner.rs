@@ -45,6 +45,7 @@ use crate::local_state::LocalState;
 use crate::partitions::Partitions;
 use crate::steps::Steps;
 use crate::support::advertise_features;
+use crate::undo::{OpenParts, Preparations};
 
 /// Capacity of each of the runner's queues.
 const QUEUE: usize = 1_024;
@@ -88,6 +89,7 @@ pub(crate) struct Runner {
     databases: Databases,
     standbys: Standbys,
     partitions: Partitions,
+    preparations: Preparations,
     /// For each lock that is held, its program's deadline on the [`boot_ns`] clock.
     deadlines: SortedMap<Name, watch::Sender<Option<u64>>>,
     tasks: SortedMap<u64, AbortOnDropHandle<()>>,
@@ -137,6 +139,7 @@ impl Runner {
             calls: Calls::new(node.cluster()),
             steps,
             partitions,
+            preparations: Preparations::default(),
             databases,
             standbys,
             deadlines: SortedMap::new(),
@@ -285,6 +288,7 @@ impl Runner {
             self.steps.tokens.retain_users(|app| view.app(app).is_some());
             self.databases.abandon_leftovers(view);
             self.databases.follow_tiers(view);
+            self.preparations.reconcile(view, &self.node_context.node, &self.databases);
             let reports = self.local.reports.borrow();
             let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
             let standbys = standbys.filter_map(|(name, _)| Some(&view.app(name)?.definition));
@@ -362,10 +366,9 @@ impl Runner {
         let work: std::pin::Pin<Box<dyn Future<Output = Result<Output, TaskError>> + Send>> =
             match task {
                 Task::Database(name, operation) => {
-                    let database = self.databases.get(&app, &name).cloned();
+                    let parts = OpenParts::of(&self.node_context.node, &self.databases, &app);
                     Box::pin(async move {
-                        let database = database.ok_or(DatabaseError::NoneOpen)?;
-                        database.perform(operation).await?;
+                        parts.perform(&name, operation).await?;
                         Ok(Output::Done)
                     })
                 }
@@ -451,7 +454,7 @@ impl Runner {
                         let view = self.supervisor.view();
                         let deploy = view.trial_time(&definition).and(view.active_deploy(&app));
                         self.steps.start_services(
-                            run,
+                            (run, token),
                             definition,
                             databases,
                             deploy.map(|it| it.number),

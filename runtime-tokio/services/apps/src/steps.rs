@@ -329,7 +329,7 @@ impl Steps {
             }
         };
         self.programs.insert(app.clone(), (run, program.clone()));
-        self.follow(program, run, definition, migrated);
+        self.follow(program, (run, token), definition, migrated);
     }
 
     /// Runs the release command, which may change the databases `migrated`, and reports the program's
@@ -337,7 +337,7 @@ impl Steps {
     fn follow(
         &mut self,
         program: Program,
-        run: u64,
+        (run, token): (u64, u64),
         definition: &Definition,
         migrated: Vec<Database>,
     ) {
@@ -373,6 +373,8 @@ impl Steps {
                         definition: &released,
                         run: release,
                         databases: &databases,
+                        token,
+                        companions: Vec::new(),
                     };
                     held.release(None).await.map_err(|error| error.to_string())?;
                     program.begin().await;

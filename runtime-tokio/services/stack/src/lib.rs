@@ -12,6 +12,7 @@
 //! | `compose`, `reading` | find Compose, and have it read a project |
 //! | `draft`, `mounts`, `ports`, `settings` | turn that into a definition and a [`Project`] |
 //! | `project`, `model` | the project as it is stored, and access to its JSON |
+//! | `release` | the services that run beside a release command |
 //! | `render`, `export` | the Compose file for a node, and the one for plain Compose |
 //! | [`delivery`] | brings the files beside the Compose file into the volume |
 //!
@@ -40,6 +41,7 @@ mod mounts;
 mod ports;
 mod project;
 mod reading;
+mod release;
 mod render;
 mod settings;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use quorate_core::apps::record::{App, Key};
+use quorate_core::apps::release::undo::Companion;
 use quorate_core::client::ClusterError;
 use quorate_core::procedures::lifecycle::{self, Action};
 use quorate_core::procedures::release::{Failure, HeldProgram, Release};
@@ -35,11 +36,24 @@ struct Instance<'a> {
     data: &'a Data,
     node: usize,
     has_database: bool,
+    token: u64,
 }
 
 impl HeldProgram for Instance<'_> {
     type Error = ClusterError;
     type Exit = i32;
+
+    fn token(&self) -> u64 {
+        self.token
+    }
+
+    fn companions(&self) -> &[Companion] {
+        &[]
+    }
+
+    async fn isolate(&self) -> Result<(), ClusterError> {
+        Ok(())
+    }
 
     fn has_pending_restore(&self) -> bool {
         false
@@ -126,7 +140,9 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let name = &app.definition.name;
     world.put(Key::App(name.clone()).text(), app);
     let data = &Data::default();
-    let instance = |node| Instance { world, data, node, has_database };
+    // The primaries take turns here. `procedure_undos` has those that overlap.
+    let (_, token) = world.lock(&Key::App(name.clone()).text(), 0);
+    let instance = |node| Instance { world, data, node, has_database, token };
     let restart = || {
         data.awaits_operator.set(false);
         drop(world.run(lifecycle::perform::<_, ()>(&world.registry(0), name, Action::Restart)));

@@ -71,7 +71,7 @@ impl Restore<'_> {
 
     async fn run_from_backup(&self) -> Result<(), Error<Failed>> {
         let app = self.site.borrow().app(self.world);
-        saved_app::replace(&self.world.registry(self.node), self, &app, Some(&app)).await
+        saved_app::replace(&self.world.registry(self.node), self, &app, Some(&app), None).await
     }
 
     async fn report(&self, is_from_backup: bool, mark: Mark<'_>) {

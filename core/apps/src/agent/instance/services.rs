@@ -17,7 +17,8 @@ use crate::update::Trial;
 
 impl Instance {
     /// Returns the application's record, if its build follows this instance's by a deploy or a rollback
-    /// that only replaces services. A restart or a restore needs a new start, even with a deploy beside it.
+    /// that only replaces services. A restart, a restore or the undo of a release command needs a new start,
+    /// even with a deploy beside it.
     pub(super) fn next_services<'a>(
         &self,
         duty: Duty,
@@ -29,7 +30,8 @@ impl Instance {
         let may_run = matches!(duty, Duty::Run { renews: true, .. })
             && matches!(self.lock, LockState::Holder { .. });
         let replaces = app.definition.continues_stack(&self.definition)
-            && !app.definition.runs_like(&self.definition);
+            && !app.definition.runs_like(&self.definition)
+            && !here.view.has_open_attempt(here.name);
         (follows && may_run && replaces && self.activation.has_passed(Step::Start)).then_some(app)
     }
 
@@ -52,7 +54,7 @@ impl Instance {
             self.health = Health::default();
             self.last_failure.clear();
         } else if self.have_services_failed {
-            if !self.has_services_on_trial(here) {
+            if !self.has_services_on_trial(here) || here.view.has_open_attempt(here.name) {
                 self.deactivate(false, here);
             }
             return;

@@ -17,6 +17,7 @@ use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{App, Key, Moved, View, encode};
 use quorate_core::apps::release::Releases;
+use quorate_core::apps::release::undo::{Attempt, Stage};
 use quorate_core::apps::routing::{certificate, certificate_owner, former_hosts, served_hosts};
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
@@ -160,7 +161,8 @@ impl Apps<'_> {
         };
         let before = self.define(name, Kind::Rollback, next).await?;
         let has_data = before.app(name).is_some_and(|app| !app.definition.database.is_empty());
-        let note = has_data.then(|| {
+        let is_undone = |it: &Attempt| it.is_open() || it.stage == Stage::Undone;
+        let note = (has_data && !before.attempt(name).is_some_and(is_undone)).then(|| {
             let has_release = before.app(name).is_some_and(|it| !it.definition.release.is_empty());
             let point = if has_release { "--before-release" } else { "--at TIME" };
             format!(
@@ -214,6 +216,9 @@ impl Apps<'_> {
                 return Err(too_new(name));
             }
             let Some(change) = next(&view, revision)? else { return Ok((view, None)) };
+            if change.starts(&view) {
+                self.admit_start(name).await?;
+            }
             if let Some(latest) = change.deploys.values().flatten().next_back() {
                 self.restart_schedules(&view, &latest.definition).await?;
             }
@@ -256,7 +261,7 @@ fn split_note(view: &View, next: &Definition) -> Option<String> {
     let (volume, other) = split_volume(view, next)?;
     Some(format!(
         "`{other}` also mounts the volume `{volume}`, but the two do not see the same files, because \
-         only one has it in `files`: `quorate deploy` runs a Compose file whose services share a volume"
+         only one replicates it: `quorate deploy` runs a Compose file whose services share a volume"
     ))
 }
 

@@ -2,13 +2,14 @@
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::request::rollback_target;
-use quorate_core::apps::deploy::{Cause, Deploy, progress};
+use quorate_core::apps::deploy::{Cause, Deploy, Phase, progress};
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::{Outcome, Run};
 use quorate_core::apps::placement::followed_to;
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::routing::{certificate, former_hosts};
+use quorate_core::apps::words::Name;
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};
@@ -26,6 +27,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     let mut doc = DeploymentDoc {
         release_ms: records.releases.get(name).and_then(|it| it.latest_ms()),
         failed_release_ms: records.releases.get(name).and_then(|it| it.abandoned_ms()),
+        rollback_to: rollback_number(view, name),
         follows_to: followed_to(view, name).iter().map(ToString::to_string).collect(),
         deploy: view.deploys(name).next_back().map(|it| describe_deploy(view, it)),
         services: super::services::describe(view, definition),
@@ -71,6 +73,14 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         });
     }
     doc
+}
+
+fn rollback_number(view: &View, name: &Name) -> Option<u64> {
+    // A rollback would only withdraw a deploy that has changed nothing yet.
+    let is_fetching = view.active_deploy(name).is_some_and(|it| it.phase == Phase::Fetching);
+    let target = rollback_target(view, view.app(name)?, None).ok().filter(|_| !is_fetching)?;
+    let same = view.deploys(name).filter(|it| it.definition == *target);
+    same.max_by_key(|it| (it.was_ready, it.number)).map(|it| it.number)
 }
 
 pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {

@@ -370,7 +370,9 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
                 " The previous version waits for the release command, or for `quorate app stop {name}` and `start`."
             )
         }
-        Some(releases) if releases.has_left_changes() && has_data => {
+        Some(releases)
+            if releases.has_left_changes() && has_data && !view.has_open_attempt(name) =>
+        {
             format!(
                 " The data may be partly migrated: `quorate app restore {name} --before-release`."
             )

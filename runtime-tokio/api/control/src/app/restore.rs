@@ -72,6 +72,11 @@ impl History for LocalHistory<'_> {
             Failure::failed(format!("cannot read the history of `{database}`: {why}"))
         })
     }
+
+    fn period_ms(&self, app: &App, database: &Name, age_ms: u64) -> u64 {
+        let tiers = app.definition.history.unwrap_or_default();
+        self.apps.replica(app, database).map_or(0, |it| it.period_ms(tiers, age_ms))
+    }
 }
 
 impl Apps<'_> {
@@ -218,7 +223,7 @@ fn still_copying(name: &Name) -> Failure {
 
 fn document(plan: &Plan, source: &Source) -> RestoreDoc {
     let databases = Vec::from_iter(plan.targets.iter().rev().map(|it| it.database.as_str()));
-    let at_ms = plan.targets.last().and_then(|it| it.point_ms);
+    let at_ms = plan.instant_ms();
     RestoreDoc {
         name: plan.app.definition.name.to_string(),
         database: databases.join(" and "),
@@ -228,9 +233,9 @@ fn document(plan: &Plan, source: &Source) -> RestoreDoc {
     }
 }
 
-fn describe_result(Plan { app: App { definition, .. }, targets, .. }: &Plan) -> Vec<String> {
-    let point_ms = targets.last().and_then(|it| it.point_ms);
-    let point = point_ms.map(|ms| {
+fn describe_result(plan: &Plan) -> Vec<String> {
+    let Plan { app: App { definition, .. }, targets, .. } = plan;
+    let point = plan.instant_ms().map(|ms| {
         format!(
             "the restored state is from {}, the last restore point up to the requested time",
             utc(ms)

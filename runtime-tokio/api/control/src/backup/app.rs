@@ -8,22 +8,26 @@ use std::sync::Arc;
 use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::key as secret_key;
-use quorate_backup::{Contents, FileOwner, Part};
+use quorate_backup::{Contents, FileOwner, Origin, Part};
 use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
+use quorate_core::apps::restore::may_be_outdated;
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::ShortIds;
 use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
+use quorate_core::procedures::start::hold;
 use quorate_platform::fs::{self, Entry};
-use quorate_runtime_tokio::node::cluster::Read;
+use quorate_runtime_tokio::node::cluster::{ClusterError, Read};
 use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
+use super::snapshots;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
 use crate::app::secrets::missing_secret;
 use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
+use crate::date::utc;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, REPLY_QUEUE};
 use crate::protocol::app::AppAsk;
@@ -144,7 +148,10 @@ pub(super) async fn restore(
 ) -> Result<Vec<String>, Failure> {
     let not_found =
         |what: String| Failure::new(Code::NotFound, format!("the backup has no {what}"));
-    let saved = SavedRegistry::read(source).await?.and_then(|saved| saved.view.app(name).cloned());
+    let saved = SavedRegistry::read(source).await?;
+    // A snapshot's registry has only the application.
+    let is_snapshot = saved.as_ref().is_none_or(|it| it.level.is_none());
+    let saved = saved.and_then(|saved| saved.view.app(name).cloned());
     let mut saved = saved.ok_or_else(|| not_found(format!("application `{name}`")))?;
     let all =
         databases(source, &saved).ok_or_else(|| not_found(format!("database of `{name}`")))?;
@@ -185,7 +192,12 @@ pub(super) async fn restore(
         paths.push((path, created));
     }
     let files = SavedFiles { hosted, app: name, directory: directory.path() };
-    let replaced = saved_app::replace(&registry, &files, &saved, before.as_ref()).await;
+    let outdated = check_outdated(&registry, &saved, &source.manifest.origin, before.is_some());
+    let hold = if is_snapshot { None } else { outdated.await.map_err(failed)? };
+    let zones = matches!(afterwards, Afterwards::AwaitZones).then(|| zones_advice(name));
+    let hold = hold.into_iter().chain(zones).reduce(|all, it| all + ". " + &it);
+    let replaced =
+        saved_app::replace(&registry, &files, &saved, before.as_ref(), hold.as_deref()).await;
     // A second attempt would find the directories in place, and leave their owners alone.
     for (database, (path, created)) in all.iter().zip(&paths) {
         if let Some(directories) = created.checked_sub(1).filter(|_| path.exists()) {
@@ -193,14 +205,50 @@ pub(super) async fn restore(
         }
     }
     replaced.map_err(|error| procedure_failure(hosted.node.id(), name, error, &ShortIds))?;
-    match afterwards {
-        Afterwards::Start => perform(hosted, AppAsk::Start { name: name.clone() }).await?,
-        Afterwards::AwaitZones => todo.push(zones_advice(name)),
-        Afterwards::StayStopped => {
-            todo.push(format!("`{name}` is stopped: `quorate app start {name}`"));
+    match (hold, afterwards) {
+        (Some(reason), _) => todo.push(reason),
+        (None, Afterwards::Start) => {
+            perform(hosted, AppAsk::Start { name: name.clone(), force: false }).await?;
         }
+        (None, _) => todo.push(format!("`{name}` is stopped: `quorate app start {name}`")),
     }
     Ok(todo)
+}
+
+/// Returns why `app` must not start on the data of `backup`, and what to do, if its snapshots may be newer.
+pub(super) async fn check_snapshots(app: &App, backup: &Origin) -> Option<String> {
+    let settings = app.definition.snapshots.clone()?;
+    let name = app.definition.name.clone();
+    let location = snapshots::location(&settings, &name);
+    let newest = snapshots::newest(settings, name.clone()).await;
+    let shipped_ms = newest.as_ref().map(|it| it.as_ref().map_or(0, snapshots::shipped_ms));
+    if !may_be_outdated(backup.created_ms, shipped_ms.ok()) {
+        return None;
+    }
+    let why = match shipped_ms {
+        Ok(shipped_ms) => format!("have newer data, up to {}", utc(shipped_ms)),
+        Err(why) => format!("may have newer data, but cannot be read ({why})"),
+    };
+    // Another mesh's snapshot may be from a rehearsal, so the operator must choose.
+    let own = newest.ok().flatten().filter(|it| it.mesh == backup.mesh);
+    let id = own.map_or_default(|it| format!(" --id {} --increments", it.id));
+    Some(format!(
+        "`{name}` is stopped because its snapshots {why}. Restore them with `quorate backup restore \
+         {location} --app {name}{id}`, or accept the backup's data with `quorate app start {name} --force`"
+    ))
+}
+
+/// Like [`check_snapshots`], for one application of a full backup. Whoever replaces live data has chosen its time.
+async fn check_outdated(
+    registry: &Registry,
+    saved: &App,
+    backup: &Origin,
+    exists: bool,
+) -> Result<Option<String>, ClusterError> {
+    if exists && hold(registry.cluster(), &saved.definition.name).await?.is_none() {
+        return Ok(None);
+    }
+    Ok(check_snapshots(saved, backup).await)
 }
 
 /// Returns advice if the store lacks the artifact of `saved`, or fails if that would take down an
@@ -320,7 +368,7 @@ fn check_paths(view: &View, saved: &App) -> Result<(), Failure> {
 
 pub(super) fn zones_advice(name: &Name) -> String {
     format!(
-        "`{name}` had standby zones and is stopped. If none of them runs it, `quorate app start {name}` and invite them again"
+        "`{name}` had standby zones and is stopped. If none of them runs it, `quorate app start {name} --force` and invite them again"
     )
 }
 

@@ -152,6 +152,9 @@ pub enum AppAsk {
     },
     Start {
         name: Name,
+        /// Accepts the data even if the restore of a backup has found that it may be outdated.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     Remove {
         name: Name,
@@ -160,7 +163,7 @@ pub enum AppAsk {
     /// is running, this must be sent to its node.
     Restore {
         name: Name,
-        /// The database to restore. Required if the application has several.
+        /// The database that a file replaces, if the application has several. A time applies to all of them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         database: Option<Name>,
         /// The time to restore to, in milliseconds since the Unix epoch. Excludes `from`.
@@ -318,7 +321,7 @@ impl AppAsk {
                 let target = name.as_ref().map(Name::as_str).or(node.as_deref());
                 change().audited("force stop", target.unwrap_or("applications"))
             }
-            AppAsk::Start { name } => change().audited("start application", name.as_str()),
+            AppAsk::Start { name, .. } => change().audited("start application", name.as_str()),
             AppAsk::Remove { name } => change().audited("remove application", name.as_str()),
             AppAsk::Restore { yes: false, .. } => read().confirmed(Confirmation::Preview),
             AppAsk::Restore { name, yes: true, .. } => {
@@ -613,6 +616,7 @@ pub struct RestoreDoc {
     pub name: String,
     pub database: String,
     /// The time to restore to, in milliseconds since the Unix epoch. All later commits are undone.
+    /// A restore to this time chooses the same state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<u64>,
     /// How long ago `at_ms` was, in milliseconds.

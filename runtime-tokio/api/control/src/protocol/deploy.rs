@@ -170,6 +170,9 @@ pub struct DeploymentDoc {
     /// When an earlier attempt began that has failed or was rolled back, unless a restore has undone it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_release_ms: Option<u64>,
+    /// The deploy to whose version a rollback without a number returns, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_to: Option<u64>,
     /// Its latest deploy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deploy: Option<DeployDoc>,

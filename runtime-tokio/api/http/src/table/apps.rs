@@ -34,6 +34,12 @@ struct ServiceQuery {
     service: Option<String>,
 }
 
+#[derive(Deserialize)]
+struct StartQuery {
+    #[serde(default)]
+    force: bool,
+}
+
 /// Where to write a stack.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -176,7 +182,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["app snapshot export"]),
     post("/v1/apps/{name}/start", "startApp", Owner)
         .summary("Start a stopped application")
-        .sends(|it| Ok(app(AppAsk::Start { name: it.segment()? })))
+        .sends(|it| {
+            Ok(app(AppAsk::Start { name: it.segment()?, force: it.query::<StartQuery>()?.force }))
+        })
+        .query(&[("force", "`true`: accept restored data that may be outdated")])
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app start"]),
     post("/v1/apps/{name}/stop", "stopApp", Owner)

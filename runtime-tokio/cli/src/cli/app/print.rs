@@ -70,6 +70,12 @@ pub(in crate::cli) fn describe_restore(doc: &RestoreDoc) -> String {
              visible to the program; the current state stays in the history for as long as `keep` says."
         );
     }
+    if database.contains(" and ") {
+        return format!(
+            "{name} will be restarted with all of its data restored to {what}. {lost} will no longer be \
+             visible to the program; the current databases are quarantined as files."
+        );
+    }
     format!(
         "{name} will be restarted with its database {database} restored to {what}. {lost} will no \
          longer be visible to the program; the current database is quarantined as a file."

@@ -17,6 +17,8 @@ use crate::terminal;
 pub const UP: &str = "--up";
 /// Runs the command that follows in a new container, after the services that it needs and before the others.
 pub const RELEASE: &str = "--release";
+/// Removes the services that do not run beside a release command in the service that follows.
+pub const BEFORE_RELEASE: &str = "--before-release";
 /// Restarts the service that follows.
 #[doc(hidden)]
 pub const RESTART: &str = "--restart";
@@ -45,6 +47,9 @@ pub(in crate::backend) async fn run(
             [verb] if verb == UP => stack.up(&plan, None).await.map(|()| None),
             [verb, service] if verb == RESTART => {
                 stack.restart(&plan, service).await.map(|()| None)
+            }
+            [verb, service] if verb == BEFORE_RELEASE => {
+                stack.isolate_release(&plan, service).await.map(|()| None)
             }
             [verb, service, command @ ..] if verb == RELEASE => {
                 stack.up(&plan, Some(&plan.project.before_release(service))).await?;
@@ -137,6 +142,19 @@ impl Stack {
         let _ =
             tokio::time::timeout(super::REMOVAL_TIMEOUT, self.remove(&self.container_of(one_off)))
                 .await;
+    }
+
+    async fn isolate_release(&self, plan: &Plan, service: &str) -> Result<()> {
+        let lock = self.lock().await?;
+        // Until the next `up` has ended, the proxy must not take a missing container for a removed one.
+        lock.set_len(0).map_err(failed("empty", super::LOCK_FILE.as_ref()))?;
+        let known = plan.project.with_attached(|_| true);
+        let all = self.containers().await?;
+        let dropped = all.iter().map(|it| it.service().to_owned()).filter(|it| !known.contains(it));
+        let dropped: std::collections::BTreeSet<String> = dropped.collect();
+        let kept = plan.project.before_release(service);
+        let others = dropped.into_iter().chain(known).filter(|it| !kept.contains(it));
+        self.remove_services(&Vec::from_iter(others)).await
     }
 
     async fn restart(&self, plan: &Plan, service: &str) -> Result<()> {

@@ -33,6 +33,8 @@ pub(super) struct Context {
     pub(super) definition: Option<Arc<Definition>>,
     /// The tiers of the history, which change without a restart.
     pub(super) tiers: Tiers,
+    /// For files and volumes: the histories of the databases that may refer to them.
+    pub(super) referring: Vec<std::path::PathBuf>,
 }
 
 /// All database replicas that are open on this node.
@@ -94,10 +96,13 @@ impl Databases {
             .database
             .keys()
             .filter_map(|name| DatabaseSpec::of(&self.node_context, definition, name));
-        let open = |spec| {
+        let open = |spec: DatabaseSpec| {
             let keys = Some(self.keys.clone());
-            let context =
-                Context { tiers: definition.history.unwrap_or_default(), ..Context::default() };
+            let context = Context {
+                tiers: definition.history.unwrap_or_default(),
+                referring: self.referring(definition, &spec.name),
+                ..Context::default()
+            };
             let database = Database::open(self.node_context.clone(), spec, context, keys);
             let (mut status, changes, app) =
                 (database.status.clone(), self.changes.clone(), app.clone());
@@ -108,6 +113,15 @@ impl Databases {
         };
         self.all.insert(app.clone(), specs.map(open).collect());
         self.published.send_modify(|all| drop(all.insert(app.clone(), self.of(app))));
+    }
+
+    /// Returns the histories of the databases whose rows may refer to files in `part`.
+    fn referring(&self, definition: &Definition, part: &Name) -> Vec<std::path::PathBuf> {
+        let has_files = definition.is_archive(part) || definition.is_image(part);
+        let own = definition.own_databases().filter(|(_, it)| has_files && it.keep.0 > 0);
+        let specs =
+            own.filter_map(|(name, _)| DatabaseSpec::of(&self.node_context, definition, name));
+        specs.map(|it| it.history_dir).collect()
     }
 
     /// Gives each open replica the tiers of its application's latest definition.

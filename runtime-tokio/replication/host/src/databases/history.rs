@@ -51,6 +51,8 @@ fn reserve(disk_bytes: u64, database_bytes: u64) -> u64 {
 
 /// Interval at which an out-of-sync replica checks whether it is back in sync.
 const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum wait of files for their databases. One that is out of sync must not keep them from having a history.
+const ROWS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const TIMELINE: &str = "timeline";
 
 /// Reads the timeline in `folder`. If there is none, all states up to `legacy` are treated as
@@ -120,6 +122,20 @@ pub(super) async fn request_restore_point(requests: &Requests, directory: &Path)
     Ok(recorded.await.map_err(|_| DatabaseError::Closed)??)
 }
 
+/// Records the state of the databases with these `histories`, directly before that of the files to which they refer.
+///
+/// A restore takes each database back to no later than the files. With points at unrelated times, that would be up
+/// to a whole interval earlier, and so return rows whose files were deleted in between.
+pub(super) async fn record_rows(requests: &Requests, histories: &[PathBuf]) {
+    let record = async {
+        for history in histories {
+            // Each history's task reports its own failures.
+            let _ = request_restore_point(requests, history).await;
+        }
+    };
+    let _ = timeout(ROWS_TIMEOUT, record).await;
+}
+
 impl BackgroundTasks<'_> {
     /// Records the database's history for as long as the replica is open.
     pub(super) async fn record_history(&self, cluster: &Cluster) {
@@ -174,7 +190,10 @@ impl BackgroundTasks<'_> {
             }
             let requested =
                 async { drop(requests.subscribe().wait_for(|all| all.iter().any(is_ours)).await) };
-            let _ = timeout(Duration::from_millis(CHECK_INTERVAL_MS), requested).await;
+            if timeout(Duration::from_millis(CHECK_INTERVAL_MS), requested).await.is_err() {
+                let referring = self.context.borrow().referring.clone();
+                record_rows(requests, &referring).await;
+            }
         }
     }
 
@@ -248,7 +267,8 @@ impl BackgroundTasks<'_> {
         };
         let releases =
             releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
-        let release_ms = releases.and_then(|all| all.latest_ms()).unwrap_or(0);
+        let release_ms =
+            releases.and_then(|all| all.exact_ms(self.node_context.node.id())).unwrap_or(0);
         let Some(now) = past.take() else { return };
         let keep = self.spec.retention;
         let day = Duration::from_secs(24 * 3_600);

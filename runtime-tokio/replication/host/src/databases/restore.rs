@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::files::ARCHIVE;
+use quorate_core::apps::history::Tiers;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::words::Name;
 use quorate_core::procedures;
@@ -28,7 +29,7 @@ use super::job::Job;
 use super::pending_restore::{
     PreparedRestore, ReplaceError, Replacement, Source, Staged, StagedRestore, remove,
 };
-use super::volume::{Change, Import};
+use super::volume::{self, Change, Import};
 use super::{Database, DatabaseSpec, blocking, history, ownership, quarantine, run_job, serve};
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
@@ -81,6 +82,13 @@ impl Database {
     pub async fn hourly_until_ms(&self) -> Result<u64> {
         let folder = Folder::beside_its_writer(&self.spec.history_dir);
         blocking(move || Ok(folder.hourly_until_ms()?)).await
+    }
+
+    /// Returns the period of which a volume with these `tiers` keeps one restore point at an age, or else 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn period_ms(&self, tiers: Tiers, age_ms: u64) -> u64 {
+        if self.is_volume() { volume::history::retention(tiers).period_ms(age_ms) } else { 0 }
     }
 
     /// Returns the closest times before and after `at_ms` to which this node can restore.

@@ -15,7 +15,7 @@
 mod contents;
 mod helper;
 mod hidden;
-mod history;
+pub(super) mod history;
 mod links;
 mod mount;
 mod operations;

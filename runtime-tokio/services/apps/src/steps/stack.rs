@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::ingress::Destination;
+use quorate_core::apps::release::undo::Companion;
 use quorate_core::apps::stack::health::{Judge, Verdict, services};
 use quorate_core::apps::stack::{OUTPUT_NAME, VOLUME};
 use quorate_core::apps::words::{Name, Span};
@@ -78,6 +79,7 @@ struct Start {
     definition: Arc<Definition>,
     databases: Vec<Database>,
     run: u64,
+    token: u64,
     /// Whether the program was started with another version.
     is_replacement: bool,
     /// The number of the deploy that is trying this version.
@@ -88,7 +90,7 @@ impl Steps {
     /// Starts or replaces the services. `deploy` is the number of the deploy that is trying them.
     pub(crate) fn start_services(
         &mut self,
-        run: u64,
+        (run, token): (u64, u64),
         definition: Arc<Definition>,
         databases: Vec<Database>,
         deploy: Option<u64>,
@@ -106,6 +108,7 @@ impl Steps {
             definition,
             databases,
             run,
+            token,
             deploy,
         };
         let provisions = self.provisions.clone();
@@ -151,10 +154,10 @@ impl Start {
         if self.is_replacement {
             provisions.prepare(definition).await?;
         }
-        self.write_plan().await?;
+        let companions = self.write_plan().await?;
         // The proxy removes the containers of an earlier run first.
         program.ready().await?;
-        self.release().await?;
+        self.release(companions).await?;
         let command = SideCommand {
             run: vec![UP.to_owned()],
             streams: Streams::Recorded(OUTPUT_NAME.to_owned()),
@@ -170,7 +173,8 @@ impl Start {
         }
     }
 
-    async fn write_plan(&self) -> Result<(), StartError> {
+    /// Returns the services that run beside the release command.
+    async fn write_plan(&self) -> Result<Vec<Companion>, StartError> {
         let Start { provisions, definition, .. } = self;
         let stack = definition.stack.clone().expect("only a stack has this step");
         let name: Name = VOLUME.parse().expect("it is a valid name");
@@ -184,14 +188,19 @@ impl Start {
             volume: volume::host_path(&provisions.folder, definition, &name),
         };
         let folder = provisions.folder.join(definition.name.as_str());
-        Ok(quorate_programs::backend::stack::blocking(move || plan.write(&folder)).await?)
+        let companions =
+            definition.release.first().map_or_default(|it| plan.project.companions(it));
+        quorate_programs::backend::stack::blocking(move || plan.write(&folder)).await?;
+        Ok(companions)
     }
 
     /// Runs the release command if it is due. A deploy gets a restore point in either case.
-    async fn release(&self) -> Result<(), ReleaseError> {
+    async fn release(&self, companions: Vec<Companion>) -> Result<(), ReleaseError> {
         let Start { node, program, definition, databases, .. } = self;
         let run = [RELEASE.to_owned()].into_iter().chain(definition.release.clone()).collect();
-        jobs::Held { node, program, definition, run, databases }.release(self.deploy).await
+        let held =
+            jobs::Held { node, program, definition, run, databases, token: self.token, companions };
+        held.release(self.deploy).await
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_core::apps::deploy::request::latest_number;
 use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, awaits_first_version, is_working};
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::release::OUTPUT_NAME;
+use quorate_core::apps::release::undo::{Obstacle, Stage};
 use quorate_core::apps::stack;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
@@ -227,15 +228,36 @@ fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
             )
         }
         (false, _) => state,
-        (true, false) => format!(
-            "{state}. The release command has run, and its changes remain: `quorate app restore {name} \
-             --before-release` undoes them, with every later write"
-        ),
+        (true, false) => format!("{state}. {}", fate_of_changes(view, deploy)),
         (true, true) => format!(
             "{state}. The release command has run. Its changes to data outside Quorate remain, and \
              `quorate app exec {name} -- COMMAND` can run the command that undoes them"
         ),
     }
+}
+
+/// Says what has become of the changes that the release command of `deploy` has made to replicated data.
+fn fate_of_changes(view: &View, deploy: &Deploy) -> String {
+    let name = &deploy.definition.name;
+    // The next deploy may have begun its own.
+    let next_ms =
+        view.deploys(name).find(|it| it.number > deploy.number).and_then(|it| it.started_ms);
+    let attempt = view.attempt(name).filter(|it| next_ms.is_none_or(|ms| it.began_ms < ms));
+    let is_stopped = view.app(name).is_none_or(|app| app.stopped);
+    let why = match attempt.map(|it| &it.stage) {
+        Some(Stage::Undone) => return "The changes of the release command were undone".to_owned(),
+        Some(Stage::Kept(why)) => format!(", because {why}"),
+        Some(_) if is_stopped => format!(", because {}", Obstacle::Stopped),
+        Some(_) => {
+            return "The changes of the release command are undone before the next start"
+                .to_owned();
+        }
+        None => String::new(),
+    };
+    format!(
+        "The release command has run, and its changes remain{why}: `quorate app restore {name} \
+         --before-release` undoes them, with every later write"
+    )
 }
 
 /// Describes what a deploy is waiting for.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::app::secrets::missing_secret;
 use bytes::Bytes;
 use quorate_app_host::secrets::key as secret_key;
-use quorate_backup::{Contents, Origin};
+use quorate_backup::Contents;
 use quorate_core::apps::record::{Card, Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::secrets::SecretName;
@@ -15,6 +15,7 @@ use quorate_core::apps::words::{Id, Name};
 use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::{WallTime, bug};
 use quorate_core::procedures::restore::new_node::{self, Cluster, DatabasePath, Step};
+use quorate_core::procedures::start::hold_key;
 use quorate_core::registry::Level;
 use quorate_core::registry::kv::{Command, Quota};
 use quorate_etcd_admin::incomplete::{Incomplete, Mark};
@@ -23,15 +24,14 @@ use quorate_runtime_tokio::node::read::Value;
 use quorate_runtime_tokio::node::stores::FIRST;
 use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
 
-use crate::app::holds;
 use crate::backup::marker::Marker;
 use crate::backup::records::RowReader;
 use crate::backup::registry::SavedRegistry;
 use crate::backup::replacement::{FORMER, Inheritance};
 use crate::backup::support::{Source, cluster_failure, malformed, refused};
-use crate::backup::{app, half_restored, snapshots, store};
+use crate::backup::{app, half_restored, store};
 use crate::cluster::incomplete::first_item;
-use crate::date::{now_ms, utc};
+use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::names::{self, NAMES};
@@ -309,10 +309,12 @@ impl ClusterPlan {
         for plan in &mut apps {
             let name = plan.app.definition.name.clone();
             let mut reasons = Vec::from_iter(plan.hold.map(|hold| explain_hold(&name, hold)));
-            reasons.extend(check_snapshots(plan, &source.manifest.origin).await);
+            let outdated = app::check_snapshots(&plan.app, &source.manifest.origin).await;
+            plan.app.stopped |= outdated.is_some();
+            reasons.extend(outdated);
             if !reasons.is_empty() {
                 // The backup may be that of an earlier restore, and have its reason.
-                let key = holds::key(name.as_str());
+                let key = hold_key(name.as_str());
                 items.retain(|it| it.key != key);
                 items.push(item(key, reasons.join(". ").into_bytes()));
             }
@@ -342,29 +344,6 @@ fn lacking_secrets(view: &View, items: &[Item]) -> Vec<String> {
     steps.into_iter().collect()
 }
 
-/// Stops an application whose snapshots may be newer than the backup, and returns what to do.
-async fn check_snapshots(plan: &mut Plan, backup: &Origin) -> Option<String> {
-    let settings = plan.app.definition.snapshots.clone()?;
-    let name = plan.app.definition.name.clone();
-    let location = snapshots::location(&settings, &name);
-    let newest = snapshots::newest(settings, name.clone()).await;
-    let shipped_ms = newest.as_ref().map(|it| it.as_ref().map_or(0, snapshots::shipped_ms));
-    if !plan.hold_for_snapshots(backup.created_ms, shipped_ms.ok()) {
-        return None;
-    }
-    let why = match shipped_ms {
-        Ok(shipped_ms) => format!("have newer data, up to {}", utc(shipped_ms)),
-        Err(why) => format!("may have newer data, but cannot be read ({why})"),
-    };
-    // Another mesh's snapshot may be from a rehearsal, so the operator must choose.
-    let own = newest.ok().flatten().filter(|it| it.mesh == backup.mesh);
-    let id = own.map_or_default(|it| format!(" --id {} --increments", it.id));
-    Some(format!(
-        "`{name}` is stopped because its snapshots {why}. Restore them with `quorate backup restore \
-         {location} --app {name}{id}`, or accept the backup's data with `quorate app start {name}`"
-    ))
-}
-
 fn explain_hold(name: &Name, hold: Hold) -> String {
     match hold {
         Hold::HadZones => app::zones_advice(name),
@@ -374,7 +353,8 @@ fn explain_hold(name: &Name, hold: Hold) -> String {
         ),
         _ => format!(
             "`{name}` is stopped because its database is missing from the backup: run \
-             `quorate app restore {name} --from FILE`"
+             `quorate app restore {name} --from FILE`. If it has several, restore each, and then run `quorate app \
+             start {name} --force`"
         ),
     }
 }

@@ -173,6 +173,7 @@ interface App {
     certificates: { host: string; expires_ms: number | null }[];
     jobs: Job[];
     release_ms: number | null;
+    rollback_to?: number;
     services?: StackService[];
   };
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_core::apps::history::Tiers;
 use quorate_core::apps::record::Synced;
 use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::release::Releases;
@@ -24,6 +25,14 @@ use crate::databases::{history, mark};
 const MAINTAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a replica that is out of sync checks whether it is back.
 const IN_SYNC_POLL: Duration = Duration::from_millis(250);
+
+/// Returns the limits of a history with these `tiers`.
+pub(in crate::databases) fn retention(tiers: Tiers) -> Retention {
+    let mut retention = Retention::default();
+    retention.seconds_ms = tiers.seconds.map(|it| it.0);
+    retention.minutes_ms = tiers.minutes.map(|it| it.0);
+    retention
+}
 
 impl OpenVolume {
     /// Measures this node's disk, and exchanges the result with the other replicas.
@@ -65,13 +74,10 @@ impl OpenVolume {
             cluster.get(release_key(&self.spec.app), Read::Local).await.ok().and_then(|it| it.1);
         let releases =
             releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
-        let mut retention = Retention::default();
+        let mut retention = retention(self.context.borrow().tiers);
         retention.now_ms = wall().0;
         retention.keep_ms = self.spec.retention.as_millis() as u64;
-        let tiers = self.context.borrow().tiers;
-        retention.seconds_ms = tiers.seconds.map(|it| it.0);
-        retention.minutes_ms = tiers.minutes.map(|it| it.0);
-        retention.exact_ms = releases.and_then(|all| all.latest_ms());
+        retention.exact_ms = releases.and_then(|all| all.exact_ms(self.node_context.node.id()));
         let (has_more, bytes) = self
             .call_store(move |store, files| {
                 retention.spare_bytes = files.space()?.spare();
@@ -91,8 +97,11 @@ impl OpenVolume {
             return std::future::pending().await;
         }
         let mut last = String::new();
+        let mut is_paired = false;
         loop {
-            let recorded = self.record_point().await;
+            // A row may refer to a file that is still in the page cache.
+            let recorded =
+                if is_paired { self.record_point_now().await } else { self.record_point().await };
             let pause = match &recorded {
                 Err(VolumeError::NotInSync) => IN_SYNC_POLL,
                 _ => Duration::from_millis(CHECK_INTERVAL_MS),
@@ -103,6 +112,11 @@ impl OpenVolume {
             }
             last = why.unwrap_or_default();
             sleep(pause).await;
+            let referring = self.context.borrow().referring.clone();
+            is_paired = pause != IN_SYNC_POLL && !referring.is_empty();
+            if is_paired {
+                history::record_rows(&self.node_context.restore_points, &referring).await;
+            }
         }
     }
 

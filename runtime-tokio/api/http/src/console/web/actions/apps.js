@@ -124,7 +124,7 @@ export function snapshot(name) {
 /**
  * Asks the node for its last restore point up to a time, and offers to restore that.
  * @param {string} name
- * @param {string | undefined} database Needed only if the application has several.
+ * @param {string | undefined} database One of several databases. All of the data goes back without it.
  * @param {number} atMs
  */
 export async function restore(name, database, atMs) {
@@ -133,18 +133,26 @@ export async function restore(name, database, atMs) {
     if (hasStatus(error, 409) && error.problem.preview) return error.problem.preview;
     throw error;
   });
-  const [subject, fate] =
-    point.database === 'volume-image'
-      ? ['The data in its volumes', 'The current state stays in the history']
-      : [`The database ${point.database}`, 'The current database is quarantined'];
+  const [subject, fate] = describeData(point.database);
   ask({
     title: `Restore ${name}?`,
     text: `${subject} returns to its state at ${utc(point.at_ms)} UTC, ${duration(point.ago_ms)} ago. All later commits are undone on every replica, and the program restarts unless it is stopped. ${fate}.`,
     verb: 'Restore',
     isDestructive: true,
     command: () => quorate('app', 'restore', name, '--at', utc(atMs), ...(database ? ['--database', database] : [])),
-    run: () => perform('POST', `${path}?yes=true`, `${name} was restored.`, { at_ms: point.at_ms, database }),
+    run: () => perform('POST', `${path}?yes=true`, `${name} was restored.`, { at_ms: atMs, database }),
   });
+}
+
+/**
+ * Returns what a restore replaces, and what becomes of its current state.
+ * @param {string} parts The node's names for them.
+ */
+function describeData(parts) {
+  if (parts === 'volume-image') return ['The data in its volumes', 'The current state stays in the history'];
+  if (parts === 'file-archive') return ['The data in its directories', 'The current state stays in the history'];
+  if (parts.includes(' and ')) return ['All of its data', 'The current databases are quarantined'];
+  return [`The database ${parts}`, 'The current database is quarantined'];
 }
 
 export function rebalance() {

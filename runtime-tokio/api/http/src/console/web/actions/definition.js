@@ -70,23 +70,26 @@ export function edit(name, before) {
   });
 }
 
-/** @param {App} app */
-export function rollBack({ name }) {
-  // A second rollback would return to the version that the first one has undone.
-  const before = readDefinition(name).catch(() => null);
+/**
+ * @param {string} name
+ * @param {number} number The deploy to whose version it returns.
+ */
+export function rollBack(name, number) {
   ask({
-    title: `Roll back ${name}?`,
-    text: 'It returns to the last other version that was ready, and restarts if that affects it. Its data is not rolled back.',
+    title: `Roll back ${name} to deploy ${number}?`,
+    text: 'That is the last other version that was ready. It restarts if the change affects it. Its data is not rolled back.',
     verb: 'Roll back',
     isDestructive: true,
     command: () => quorate('app', 'rollback', name),
     run: async () => {
-      if ((await readDefinition(name)) !== (await before)) {
+      // A second rollback would return to the version that the first one has undone.
+      const { deployment } = /** @type {App} */ (await get(url`/v1/apps/${name}`));
+      if (deployment?.rollback_to !== number) {
         throw new Error(
           'the definition has changed since you opened this: close it, and look at the application again',
         );
       }
-      return perform('POST', url`/v1/apps/${name}/rollback`, `${name} has its previous definition.`);
+      return perform('POST', url`/v1/apps/${name}/rollback`, `${name} has the version of deploy ${number}.`);
     },
   });
 }

@@ -1,4 +1,4 @@
-// Restoring an application's database to a point in time, and its snapshots.
+// Restoring an application's data to a point in time, and its snapshots.
 
 import { restore, snapshot } from '../../actions/apps.js';
 import { replaceQuery } from '../../lib/address.js';
@@ -20,7 +20,7 @@ const PRESETS = [
 ];
 const DEFAULT_AGE_MS = 5 * MINUTE_MS;
 const MIN_SPAN_MS = 15 * MINUTE_MS;
-const EVERYTHING = 'All databases and files';
+const EVERYTHING = 'All databases';
 const MAX_SNAPSHOTS = 20;
 /** Each listing reads the snapshots' location, which may be a bucket. */
 const SNAPSHOT_POLL_MS = 60_000;
@@ -40,8 +40,10 @@ export function dataTab(app, context) {
     /** @type {{ definition: { database?: object, files?: unknown[], volume?: object } }} */ { definition },
   ) => {
     const names = app.databases?.map((it) => it.name) ?? Object.keys(definition.database ?? {});
-    const parts = definition.files?.length || (definition.volume && names.length > 1) ? [EVERYTHING, ...names] : names;
-    if (parts.length === 0) return empty('It has no replicated volume, database or files.');
+    const hasFiles = Boolean(definition.files?.length || Object.keys(definition.volume ?? {}).length);
+    if (names.length === 0 && !hasFiles) return empty('It has no replicated volume, database or files.');
+    // Rows may refer to files, so those go back in time together.
+    const parts = hasFiles || names.length === 1 ? [EVERYTHING] : [EVERYTHING, ...names];
     return [panel('Point-in-time restore', restoreForm(app, parts, context)), snapshots(app.name)];
   };
   return loaded(watch(url`/v1/apps/${app.name}/definition`), show);
@@ -69,7 +71,7 @@ function restoreForm({ name, moves = [] }, parts, { query }) {
   const submit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     const address = location.hash;
-    const attempt = restore(name, parts.length > 1 && part !== EVERYTHING ? part : undefined, atMs);
+    const attempt = restore(name, part === EVERYTHING ? undefined : part, atMs);
     refusal = {
       address,
       text: await attempt.then(

@@ -110,10 +110,11 @@ function actions(app, nodes) {
   const isCandidate = (/** @type {NodeHealth} */ it) =>
     it.state === 'up' && it.role && it.role !== 'witness' && !it.restriction && !it.apps.includes(app.name);
   const targets = app.mode === 'singleton' ? nodes.filter(isCandidate) : [];
+  const earlier = app.deployment?.rollback_to;
   return [
     button('Restart', () => restart(app)),
     targets.length > 0 ? button('Move', () => move(app, targets)) : nothing,
-    button('Roll back', () => rollBack(app)),
+    earlier ? button('Roll back', () => rollBack(app.name, earlier)) : nothing,
     button('Stop', () => stop(app), 'danger'),
   ];
 }
