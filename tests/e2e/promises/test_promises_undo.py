@@ -39,7 +39,7 @@ class Library(Case):
         done = self.deploy(nodes[0], self.program(), *self.data, *lines)
         self.assertEqual(done.returncode, 0, done.stderr)
         add_book(nodes[0], "emma")
-        return nodes
+        return [*nodes]
 
 
 class Migrations(Library):

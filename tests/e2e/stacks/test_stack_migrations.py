@@ -36,12 +36,13 @@ class Migrations(unittest.TestCase):
             "worker": own | {"command": WORKER},
             "cache": {"image": "localhost/cache:1"} | cache,
         }
-        project = {"services": services, "volumes": {"pages": {}}, "x-quorate": {"host": "wiki.test", "web": "web"}}
+        settings = {"host": "wiki.test", "web": "web"}
+        project = {"services": services, "volumes": {"pages": {}}, "x-quorate": settings}
         directory = self.site.lan.home / "wiki"
         directory.mkdir()
         (directory / "compose.yaml").write_text(json.dumps(project))
         self.site.must(1, "deploy", cwd=directory)
-        project["x-quorate"]["release"] = MIGRATION
+        settings["release"] = MIGRATION
         (directory / "compose.yaml").write_text(json.dumps(project))
         done = self.site.attempt(1, "deploy", cwd=directory)
         self.assertNotEqual(done.returncode, 0, done.stdout)
