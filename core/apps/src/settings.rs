@@ -204,6 +204,9 @@ impl Definition {
         self.check_feature(view, unreachable, crate::stack::FEATURE, |it| {
             it.stack.as_ref().and(Some("stack"))
         })?;
+        self.check_feature(view, unreachable, crate::stack::plan::FEATURE, |it| {
+            it.stack.as_ref()?.plan.as_ref().and(Some("stack.plan"))
+        })?;
         self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
             it.volume_image().and(Some("volume"))
         })?;

@@ -20,6 +20,10 @@ use crate::words::{Name, Wrong};
 #[doc(hidden)]
 pub mod delivery;
 pub mod health;
+#[doc(hidden)]
+pub mod path;
+#[doc(hidden)]
+pub mod plan;
 pub mod restart;
 #[cfg(test)]
 mod tests;
@@ -61,6 +65,9 @@ pub struct Stack {
     /// The options of the last `quorate deploy`, which the next one continues to use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, Vec<String>>,
+    /// Where its data is, and what is open. A stack that 0.3.0 has deployed gets one with its next deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<plan::Plan>,
 }
 
 /// One service of a [`Stack`].
@@ -93,7 +100,7 @@ pub struct Service {
 pub struct Local {
     /// What it is, and which service uses it.
     pub what: String,
-    /// What to do about it, if it may hold data that nobody has chosen to leave out.
+    /// What to do about it, if 0.3.0 has left data out without asking.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
@@ -135,6 +142,7 @@ impl Stack {
             local: Vec::new(),
             services: BTreeMap::new(),
             options: BTreeMap::new(),
+            plan: None,
         }
     }
 

@@ -45,7 +45,8 @@ impl Definition {
             ));
         }
         let lengths = stack.options.values().map(Vec::len);
-        let lengths = lengths.chain([stack.data.len(), stack.local.len()]);
+        let planned = stack.plan.iter().flat_map(|it| [it.data.len(), it.databases.len()]);
+        let lengths = lengths.chain([stack.data.len(), stack.local.len()]).chain(planned);
         if lengths.max() > Some(MAX_ENTRIES) || stack.options.len() > MAX_LISTED {
             return wrong(format!("a stack can have at most {MAX_ENTRIES} mounts"));
         }

@@ -61,7 +61,6 @@ pub enum Refusal {
     LockLost,
 
     HasOwnData,
-    FilesAreElsewhere { path: String, here: NodeId },
 
     HasArtifact,
     NotSingleton,
@@ -207,11 +206,6 @@ impl Refusal {
             Refusal::HasOwnData => format!(
                 "`{name}` already has data of its own, which `--take-over` would replace: deploy without that \
                  option, or choose another `--name`"
-            ),
-            Refusal::FilesAreElsewhere { path, here } => format!(
-                "this node has files in {path}, but `{name}` runs on another, whose {path} it would get: run \
-                 `quorate app move {name} {}` first, or deploy on that node",
-                here.short()
             ),
             Refusal::HasArtifact => {
                 "an `artifact` is not copied to other zones: install the program on the nodes".into()

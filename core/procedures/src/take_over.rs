@@ -1,10 +1,10 @@
 //! Decides whether data that is already on this node may become a stack's.
 
 use quorate_apps::definition::Definition;
-use quorate_apps::deploy::{Kind, awaits_first_version};
+use quorate_apps::deploy::Kind;
 use quorate_apps::record::{App, Moved, View};
 use quorate_apps::stack::Stack;
-use quorate_apps::words::{Id, Name};
+use quorate_apps::words::Name;
 use quorate_cluster::client::Connection;
 
 use crate::{Error, Refusal, Registry};
@@ -30,29 +30,30 @@ pub fn check_take_over(
     if has_data && !is_retry { Err(Refusal::HasOwnData) } else { Ok(()) }
 }
 
-/// Makes a stack begin on this node if a newly replicated path has files here, because only the node that runs
-/// it can copy them. `occupied` has the place and the path of each host directory with files.
-pub async fn keep_near_files<C: Connection, E>(
+/// Makes a stack that does not run begin on the node whose files its deploy copies.
+pub async fn begin_near_files<C: Connection, E>(
     registry: &Registry<C>,
     view: &View,
     definition: &Definition,
-    occupied: &[(&str, &str)],
+    deploy: u64,
 ) -> Result<(), Error<E>> {
     let name = &definition.name;
-    let here = registry.cluster().me();
-    let app = view.app(name).filter(|_| !awaits_first_version(view, name));
-    let known = app.and_then(|it| it.definition.stack.as_ref());
-    let is_new = |place: &str| known.is_none_or(|stack| stack.data.iter().all(|it| it != place));
-    let Some((_, path)) = occupied.iter().find(|(place, _)| is_new(place)) else { return Ok(()) };
-    if app.is_none() {
-        let begin_here = |_, at| {
-            let moved = Some(Moved { to: Id(here), at });
-            Ok(App { definition: definition.clone(), build: at, stopped: true, moved, zone: None })
+    let data = definition.stack.iter().flat_map(|it| &it.plan).flat_map(|it| it.data.values());
+    let mut copies = data.filter_map(|it| it.copy.as_ref());
+    let source = copies.find_map(|it| it.node.filter(|_| [0, deploy].contains(&it.deploy)));
+    let Some(to) = source.filter(|_| view.app(name).is_none_or(|it| it.stopped)) else {
+        return Ok(());
+    };
+
+    let begin_there = |app: Option<App>, at| {
+        let new = || App {
+            definition: definition.clone(),
+            build: at,
+            stopped: true,
+            moved: None,
+            zone: None,
         };
-        return registry.replace_app(name, begin_here).await.map(drop);
-    }
-    if view.reports(name).any(|(node, it)| node != here && it.is_at_work()) {
-        return Err(Refusal::FilesAreElsewhere { path: (*path).into(), here }.into());
-    }
-    Ok(())
+        Ok(App { moved: Some(Moved { to, at }), ..app.unwrap_or_else(new) })
+    };
+    registry.replace_app(name, begin_there).await.map(drop)
 }

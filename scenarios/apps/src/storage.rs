@@ -28,7 +28,7 @@ pub(crate) static SCENARIOS: [Named; 14] = scenarios! { "storage", Functions;
     fence_lifting "a restored phone syncs with some members, and an operator's `--trust-disk` is interrupted" ["lifted"];
     backup_policies "complete and partial backups of two nodes expire by count or by age, while the clock steps" ["deleted"];
     backup_sources "a backup chooses among replicas that are outdated, down, migrated or mounted" [];
-    stack_deliveries "deploys update a stack's files and crash after any step, while services write there" ["conflict", "set aside"];
+    stack_deliveries "a stack's files and mounts are edited, its services write, and its deploys fail or crash, after a take-over and between failovers" ["conflict", "set aside", "copied", "failed", "taken over"];
     etcd_imports "an import follows an etcd whose watch breaks and leaves revisions out" ["gap"];
     history_files "a database's change files are merged, lost and expired, and any state is restored" ["gap"];
     dial_schedule "a peer fails and returns, while another supplies false addresses" [];

@@ -3,18 +3,21 @@
 
     PYTHONPATH=tests/harness run_projects.py BINARY DIRECTORY [NAME...]
 
-A project passes if it deploys, the ingress serves it before and after its primary is killed, and each writable mount
-has kept a marker or was named as "not replicated" by `deploy`. `docker` and `docker-compose` must be on the PATH.
+A project passes if it deploys with at most three answers, deploys again from a fresh clone with none, the ingress
+serves it before and after its primary is killed, and each writable mount has kept a marker or was named as
+"not replicated" by `deploy`. `docker` and `docker-compose` must be on the PATH.
 
 DIRECTORY has a directory for each project, which is only read, and `index.json`:
 
     {
-      "NAME": {"file": "compose.yaml", "web": "SERVICE:PORT", "overrides": ["FILE"], "one_off": ["SERVICE"]},
+      "NAME": {"file": "compose.yaml", "web": "SERVICE:PORT", "overrides": ["FILE"], "one_off": ["SERVICE"],
+               "untracked": [".env"]},
       "images": {"IMAGE": {"volumes": ["/PATH"], "user": "1000"}}
     }
 
-`overrides` are further Compose files. `one_off` are the services that exit, if the file does not show it. Both are
-optional. `images` has the `VOLUME`s and the numeric user of each image, by its name after interpolation, or by
+`overrides` are further Compose files. `one_off` are the services that exit, if the file does not show it.
+`untracked` are the files that a clone lacks. These three are optional.
+`images` has the `VOLUME`s and the numeric user of each image, by its name after interpolation, or by
 PROJECT-SERVICE for a service that has only `build`.
 
 The Compose files stay unchanged. The results say where a copy of a project needed one of these:
@@ -29,6 +32,7 @@ import json
 import re
 import resource
 import secrets
+import shlex
 import sys
 import tarfile
 from collections.abc import Callable, Iterator, Sequence
@@ -43,6 +47,7 @@ from stack_site import StackSite, lan, prepare, request, write_busybox_image
 
 PROJECTS_PER_KILL = 7
 PARALLEL_PROJECTS = 4
+MAX_ANSWERS = 3
 # Health checks with the default interval hold up each level of `depends_on` for half a minute.
 READY_TIMEOUT_S = 240
 # The ID of a user that a file gives by name.
@@ -80,8 +85,7 @@ class Project:
     model: Json
     adaptations: set[str] = field(default_factory=set)
     said: str = ""
-    found_web: str = ""
-    previews: bool = True
+    answers: list[str] = field(default_factory=list)
     primary: int = 0
     # Both are by service, and then by the path in its container.
     markers: dict[str, dict[str, str]] = field(default_factory=dict)
@@ -118,7 +122,9 @@ class Project:
     def claims(self) -> set[str]:
         """Returns what no other project on the cluster may have at the same time."""
         ports = {port.get("published") for service in self.services.values() for port in service.get("ports", [])}
-        return {self.app} | (ports - {None, "80", "443"})
+        containers = {service.get("container_name") for service in self.services.values()}
+        networks = {network["name"] for network in self.model.get("networks", {}).values()}
+        return {self.app} | ((ports | containers | networks) - {None, "80", "443"})
 
 
 class Site(StackSite):
@@ -184,6 +190,10 @@ def copy_project(name: str, entry: Json, source: Path, home: Path) -> Project:
     if override:
         (directory / "stand-ins.yaml").write_text(f"services:\n{override}")
         files.append("stand-ins.yaml")
+    git: list[str | Path] = ["git", "-C", directory, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    run(*git, "init", "--quiet")
+    run(*git, "add", "--force", "--", ".", *(f":(exclude){it}" for it in entry.get("untracked", [])))
+    run(*git, "commit", "--quiet", "--message", "Add the project")
     return project
 
 
@@ -260,24 +270,31 @@ def check_serving(project: Project, machine: int) -> None:
     until(f"the ingress serves {project.host}", is_served, 30, tolerate=(OSError, HTTPException))
 
 
+def answer(project: Project, question: str) -> list[str]:
+    """Returns the options with which a user who follows the project's instructions would answer."""
+    choices = [shlex.split(it) for it in re.findall(r"^  `([^`]+)`", question, re.MULTILINE)]
+    if choices[0][0] == "--web":
+        return ["--web", project.entry["web"]]
+    # A path that already has files here is the machine's own, such as /tmp.
+    return next((it for it in choices if it[0] == "--exclude"), choices[0])
+
+
 def deploy(site: Site, project: Project) -> None:
     words = ["deploy", *project.files, "--host", project.host]
-    trial = site.attempt(1, *words, "--dry-run", cwd=project.directory)
-    preview = trial.stderr + trial.stdout
-    print(f"\n== {project.name}: quorate {' '.join(words)} --dry-run\n{preview}", flush=True)
-    chosen = dict(re.findall(r'^\+ (web|http\.port) = "?([^"\n]+)', preview, re.MULTILINE))
-    web = f"{chosen['web']}:{chosen['http.port']}" if trial.returncode == 0 else "asks"
-    project.found_web = "found" if web == project.entry["web"] else web
-    words += ["--web", project.entry["web"]]
-    trial = site.attempt(1, *words, "--dry-run", cwd=project.directory)
-    preview = trial.stderr + trial.stdout
-    project.previews = trial.returncode == 0
-    # Follow the advice as a user would. The machines share one disk, on which such a path would be created.
-    for path in sorted(set(re.findall(r"`--replicate (/[^`]*)`", preview))):
-        words += ["--replicate", path]
-        project.adaptations.add(f"--replicate {path}")
-    project.said = site.must(1, *words, cwd=project.directory)
+    while (done := site.attempt(1, *words, cwd=project.directory)).returncode != 0:
+        print(f"\n== {project.name}: quorate {' '.join(words)}\n{done.stderr}", flush=True)
+        answers = [answer(project, it) for it in done.stderr.split("question: ")[1:]]
+        project.answers += map(" ".join, answers)
+        if not answers or len(project.answers) > MAX_ANSWERS:
+            raise Failure(f"after the answers {project.answers}: {done.stdout}{done.stderr}")
+        words += [word for it in answers for word in it]
+    project.said = done.stdout + done.stderr
     print(f"\n== {project.name}: quorate {' '.join(words)}\n{project.said}", flush=True)
+
+    clone = project.directory.with_name(f"{project.name}-clone")
+    run("git", "clone", "--quiet", project.directory, clone)
+    said = site.must(1, "deploy", *project.files, "--name", project.app, cwd=clone)
+    print(f"\n== {project.name}, from a fresh clone\n{said}", flush=True)
     check_serving(project, 1)
 
 
@@ -381,10 +398,8 @@ def run_batch(site: Site, batch: Sequence[Project], images: Json) -> None:
 
 def summary(project: Project) -> str:
     parts = [f"{project.name}: {'FAILED' if project.faults else 'ok'}", f"{project.kept} mounts kept"]
-    parts.append(f"without --web: {project.found_web}")
-    if not project.previews:
-        parts.append("--dry-run fails")
     lists = {
+        "answers": project.answers,
         "not replicated, as announced": project.announced,
         "only root can write": sorted(set(project.only_root)),
         "needed": sorted(project.adaptations),

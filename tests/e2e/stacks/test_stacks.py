@@ -37,7 +37,7 @@ services:
   web:
     image: localhost/web:1
     restart: always
-    container_name: site
+    container_name: ${COMPOSE_PROJECT_NAME}-site
     ports: ["8080:8000"]
     env_file: web.env
     environment: {VERSION: "${VERSION}", DB_PASSWORD: "${PASSWORD}"}
@@ -47,7 +47,7 @@ services:
     depends_on: {db: {condition: service_healthy}, init: {condition: service_completed_successfully}}
   worker:
     image: localhost/web:1
-    command: [sh, -c, "trap exit TERM; sleep 9999 & wait"]
+    command: [sh, -c, "trap exit TERM; sleep 9999 & wait $$!"]
     volumes: ["uploads:/shared"]
   init:
     image: localhost/db:1
@@ -170,7 +170,7 @@ class Stacks(unittest.TestCase):
         self.assertEqual(site.must(standby, "app", "exec", "shop", "--", "sh", "-c", "echo $PRICE"), "5$\n")
         site.start(primary)
         site.primary("shop")
-        self.assertEqual(site.containers(primary, "shop"), {})
+        until("its old containers are gone", lambda: site.containers(primary, "shop") == {})
 
     def test_a_deploy_replaces_only_what_has_changed(self) -> None:
         site = self.site
@@ -239,7 +239,7 @@ class Stacks(unittest.TestCase):
             all_ = site.status_of(other, "shop")["deployment"]["services"]
             return {it["name"]: (it["state"], it["restarts"]) for it in all_}
 
-        site.ask_engine(primary, "POST", f"/containers/{self.ids(primary)['worker']}/kill")
+        site.attempt(other, "app", "exec", "shop", "--service", "worker", "--", "killall", "-KILL", "sleep")
         expected = {"db": ("running", 0), "init": ("completed", 0), "web": ("running", 0), "worker": ("running", 1)}
         until("the worker is restarted", lambda: services() == expected)
         until("the services are measured", lambda: "worker" in site.must(other, "app", "usage", "shop"))
@@ -416,7 +416,7 @@ class Stacks(unittest.TestCase):
         (shop / "data/photo").write_text("a photo")
         self.deploy(shop, "--host", "shop.test", "--take-over")
         (shop / "data/photo").rename(shop / "data/default")
-        self.assertIn("./data/photo stays", self.deploy(shop))
+        self.deploy(shop)
         self.assertEqual(self.read("/data/photo"), "a photo")
         self.write("/uploads/a", "later")
         site.must(1, "app", "remove", "shop")
@@ -427,9 +427,10 @@ class Stacks(unittest.TestCase):
         self.deploy(shop, "--host", "shop.test", "--name", "shop")
         self.assertEqual(self.read("/uploads/a"), "later")
         self.write("/data/log", "a line")
+        self.write("/data/default", "theirs")
         (shop / "data/default").write_text("changed")
-        self.assertIn("--overwrite ./data", self.refusal(shop))
-        self.assertEqual(self.read("/data/default"), "a photo")
+        self.assertIn("--overwrite ./data/default", self.refusal(shop))
+        self.assertEqual(self.read("/data/default"), "theirs")
         self.deploy(shop, "--overwrite", "./data")
         self.assertEqual([self.read("/data/default"), self.read("/data/log")], ["changed", "a line"])
 

@@ -40,6 +40,8 @@ pub enum Refusal {
     NeverReady(u64),
     /// The artifact or the image of this deploy is no longer kept.
     Expired(u64),
+    /// A service of that version would find other data at this `SERVICE:PATH`.
+    OtherData(String),
 }
 
 impl fmt::Display for Refusal {
@@ -74,6 +76,11 @@ impl fmt::Display for Refusal {
             Refusal::Expired(number) => write!(
                 f,
                 "no longer keeps the program of deploy {number}: deploy that version again"
+            ),
+            Refusal::OtherData(mount) => write!(
+                f,
+                "was not rolled back, because that version has other data at `{mount}`: deploy its files, which \
+                 asks what is to happen to the data"
             ),
         }
     }
@@ -283,8 +290,25 @@ pub fn rollback_target<'a>(
     app: &App,
     number: Option<u64>,
 ) -> Result<&'a Definition, Refusal> {
-    let name = &app.definition.name;
-    let Some(number) = number else { return last_other_version(view, app) };
+    let target = match number {
+        Some(number) => numbered_version(view, &app.definition.name, number)?,
+        None => last_other_version(view, app)?,
+    };
+
+    // A version on trial has not become the one that the data belongs to.
+    let is_tried = Trial::of(view, &target.name).is_none();
+    let stacks = app.definition.stack.as_ref().zip(target.stack.as_ref()).filter(|_| is_tried);
+    match stacks.and_then(|(current, earlier)| current.plan.as_ref()?.displaced_by(earlier)) {
+        Some(mount) => Err(Refusal::OtherData(mount.clone())),
+        None => Ok(target),
+    }
+}
+
+fn numbered_version<'a>(
+    view: &'a View,
+    name: &Name,
+    number: u64,
+) -> Result<&'a Definition, Refusal> {
     let deploy = view.deploys(name).find(|it| it.number == number);
     let Deploy { definition, was_ready, .. } = deploy.ok_or(Refusal::Unknown(number))?;
     if !was_ready {

@@ -15,6 +15,7 @@ mod logs;
 mod moves;
 mod nodes;
 pub(crate) mod overview;
+mod plans;
 mod readiness;
 pub(crate) mod remote_restore;
 mod replicas;
@@ -89,6 +90,7 @@ async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
         AppAsk::DeployStack { definition, upload, origin, expected, dry_run } => {
             boxed(|| apps.deploy(*definition, Some(&upload), origin, expected, dry_run)).await
         }
+        AppAsk::Project { name } => apps.send_project(&name).await,
         AppAsk::ExportStack { name, to } => boxed(|| apps.export_stack(&name, to)).await,
         AppAsk::Service { name, service, ask } => {
             boxed(|| apps.ask_service(&name, &service, ask)).await

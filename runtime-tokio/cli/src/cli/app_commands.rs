@@ -456,6 +456,7 @@ impl Show for AppAnswer {
             AppAnswer::Executing { .. } | AppAnswer::Output { .. } | AppAnswer::Exited { .. } => {
                 unreachable!("`app exec` prints these itself")
             }
+            AppAnswer::Project(_) => unreachable!("it has passwords, and is never printed"),
             AppAnswer::Plan(plan) => plan.show(out),
             AppAnswer::Deploy(deploy) => deploy.show(out),
             AppAnswer::Progress { text, .. } => writeln!(out, "==> {}", print::plain(text)),

@@ -309,6 +309,9 @@ pub(super) enum Command {
     /// Inspect, drain, cordon and label nodes
     #[command(subcommand)]
     Node(NodeCommand),
+    /// List, set and remove the variables of a Compose stack
+    #[command(subcommand)]
+    Env(super::deploy::env::EnvCommand),
     /// Set the passwords and keys that applications receive
     #[command(subcommand)]
     Secret(super::app::secret::SecretCommand),
@@ -459,6 +462,9 @@ pub(super) async fn run(
         Command::Leader(leader) => return Box::pin(cluster::lead(data, leader, global.json)).await,
         Command::Lock(lock) => return Box::pin(cluster::lock(data, lock, global.json)).await,
         Command::Deploy(it) => return super::deploy::run(data, it, out).await.map(success),
+        Command::Env(it) => {
+            return Box::pin(super::deploy::env::run(data, it, out)).await.map(success);
+        }
         Command::App(it) => return app_commands::run(data, it, out).await,
         Command::Up(up) => return up::run(data, up, out).await.map(success),
         Command::Init(file) => {

@@ -1,5 +1,6 @@
 //! `quorate deploy` and `app apply`, which upload the artifact first, and `app restore --before-release`.
 
+pub(super) mod env;
 mod origin;
 pub(super) mod print;
 mod stack;
@@ -77,11 +78,14 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
     if files.is_empty() {
         files.push(origin::default_file(has_options)?);
     }
-    let (name, request) = match &files[..] {
+    let (name, number) = match &files[..] {
         [first, ..] if origin::is_project(first) => {
-            Box::pin(stack::prepare(data, &files, options, dry_run)).await?
+            Box::pin(stack::submit(data, files, options, dry_run, out)).await?
         }
-        [path] if !has_options => prepare(data, path, dry_run).await?,
+        [path] if !has_options => {
+            let (name, request) = prepare(data, path, dry_run).await?;
+            (name, submit(data, request, out).await?)
+        }
         _ => {
             return Err(Failure::usage(
                 "several files, and options such as `--host`, are for a Dockerfile, or a Compose file, whose name \
@@ -89,13 +93,6 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
             ));
         }
     };
-    let mut number = None;
-    let note_number = |answer: &AppAnswer| {
-        if let AppAnswer::Deploy(deploy) = answer {
-            number = Some(deploy.number);
-        }
-    };
-    stream(data, request, note_number, out).await?;
     let with_way_back = |mut failure: Failure| {
         if takes_over {
             failure.message += ". The original project's data is unchanged: `docker compose up -d --force-recreate` \
@@ -107,6 +104,17 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
         Some(_) => follow(data, &name, number, out).await.map_err(with_way_back),
         None => Ok(()),
     }
+}
+
+/// Sends the request for a deploy. Returns its number, unless there is nothing to follow.
+async fn submit(data: &Path, request: AppAsk, out: &mut Output) -> Result<Option<u64>, Failure> {
+    let mut number = None;
+    let note_number = |answer: &AppAnswer| {
+        if let AppAnswer::Deploy(deploy) = answer {
+            number = Some(deploy.number);
+        }
+    };
+    stream(data, request, note_number, out).await.map(|()| number)
 }
 
 pub(super) async fn apply(

@@ -14,7 +14,7 @@ use super::args::Cli;
 /// The top-level commands, by heading. A name without a command is skipped.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["setup", "deploy", "status", "console", "dev"]),
-    ("Applications", &["app", "secret", "node", "zone", "service", "event", "rollout"]),
+    ("Applications", &["app", "env", "secret", "node", "zone", "service", "event", "rollout"]),
     ("Servers and nodes", &["server", "context", "up", "init", "config"]),
     ("Diagnosis", &["doctor", "scrub", "peers", "id", "audit"]),
     (

@@ -8,6 +8,7 @@ pub mod exec;
 mod image;
 pub mod ingresses;
 mod migrate;
+mod survey;
 mod synced;
 pub mod traffic;
 pub mod tunnel;
@@ -72,6 +73,8 @@ enum Request {
     ServiceUsage(Name),
     /// Like `Exec`, with a terminal. Only nodes that run commands with every backend are asked.
     ExecInTerminal(Name, Vec<String>),
+    /// Answer this inquiry about a stack's next version. Both are in JSON. Only nodes that know plans are asked.
+    Survey(Vec<u8>),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -231,6 +234,7 @@ impl Instances {
             Request::ConfirmImage(pin) => {
                 send_verdict(&mut stream, image::confirm(&pin).await.as_ref().copied()).await
             }
+            Request::Survey(inquiry) => survey::serve(apps, &inquiry, stream).await,
             Request::Stage(definition) => {
                 let definition: Definition = serde_json::from_slice(&definition)?;
                 definition.check().map_err(io::Error::other)?;

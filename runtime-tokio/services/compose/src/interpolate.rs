@@ -98,6 +98,27 @@ impl<'a> Scope<'a> {
     }
 }
 
+/// Returns `text` with the values of its variables, and the names of those that have become empty.
+///
+/// # Errors
+///
+/// Fails if `text` is malformed, or requires a variable that has no value.
+pub fn substitute(
+    text: &str,
+    variables: &Variables,
+) -> Result<(String, BTreeSet<String>), Problem> {
+    let layers = [variables];
+    let mut scope = Scope::new(&layers);
+    Ok((scope.expand(text)?, scope.unset))
+}
+
+/// Returns the names of the variables in `text`, also of those in defaults.
+pub fn referenced(text: &str) -> impl Iterator<Item = &str> {
+    let starts = text.split("$$").flat_map(|it| it.split('$').skip(1));
+    let names = starts.map(|it| split_name(it.strip_prefix('{').unwrap_or(it)).0);
+    names.filter(|it| !it.is_empty())
+}
+
 /// Splits `text` after the variable name that it begins with, which may be empty.
 fn split_name(text: &str) -> (&str, &str) {
     if text.starts_with(|char: char| char.is_ascii_digit()) {

@@ -35,7 +35,8 @@ mod yaml;
 
 pub use draft::{Application, Validate};
 pub use error::{Error, Problem};
-pub use interpolate::Variables;
+pub use interpolate::{Variables, referenced, substitute};
 pub use note::{Note, NoteKind};
 pub use project::{Conversion, convert};
 pub use source::Options;
+pub use values::split_command;

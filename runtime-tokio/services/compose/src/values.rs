@@ -47,6 +47,12 @@ pub(crate) struct Words {
     pub(crate) operator: Option<char>,
 }
 
+/// Returns the words of a command that a Compose file gives as a string.
+#[must_use]
+pub fn split_command(text: &str) -> Option<Vec<String>> {
+    split(text).map(|it| it.words)
+}
+
 /// Splits a command as Compose does. Returns `None` if a quote is not closed.
 pub(crate) fn split(text: &str) -> Option<Words> {
     let mut words = Vec::new();

@@ -1,76 +1,170 @@
 //! Brings the files beside a Compose file into the stack's volume.
 //! [`quorate_apps::stack::delivery`] decides which of them are updated or deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_apps::stack::delivery::{self, DIRECTORY, EXECUTABLE, LINK, Listing, Record, Settings};
+use quorate_apps::stack::delivery::{
+    DIRECTORY, Delivery, Entry, LINK, Record, Source, Version, Volume,
+};
+use quorate_apps::stack::path::{ancestors, is_within};
+use quorate_apps::stack::plan::Question;
 
 use crate::error::{Error, failed};
-use crate::project::{OWN_DIRECTORY, Permissions, Place, Project};
+use crate::migrate;
+use crate::project::{OWN_DIRECTORY, Place, Project, describe_place};
+use crate::rules::{Ignored, MANIFEST, Manifest, usual_permissions};
 
-const REPLACED: &str = "replaced";
+/// The record of the deliveries, in version 2.
+const RECORD: &str = "deliveries-2";
 
-/// The comparison of one place with an artifact.
+/// The files of a version that the volume does not have yet.
 #[derive(Debug)]
-pub struct Delivery {
-    /// The place.
-    pub place: String,
-    /// Its path relative to the Compose file.
-    pub shown: String,
-    files: Files,
-    comparison: delivery::Delivery<PathBuf>,
+pub struct Due {
+    version: Version,
+    record: Record,
+    disk: Disk,
 }
 
-/// The files of one place, in the volume and in the artifact.
+/// The volume, and the artifact from which files come.
 #[derive(Debug)]
-struct Files {
-    place: String,
-    shown: PathBuf,
+struct Disk {
     volume: PathBuf,
     artifact: PathBuf,
-    /// The places below it, which have deliveries of their own.
-    nested: Vec<PathBuf>,
-    private: BTreeMap<PathBuf, Permissions>,
+    ignored: Ignored,
+    /// Who gets the files of the checkout's owner, below each place.
+    owners: BTreeMap<String, (u32, u32)>,
+    usual_owner: (u32, u32),
 }
 
-/// What a delivery would do.
-pub type Outcome = delivery::Outcome<PathBuf>;
-
-/// Returns a delivery for each place that has not been compared with the extracted `artifact`.
-///
-/// # Errors
-///
-/// Fails if the artifact or a record cannot be read.
-pub fn due(project: &Project, artifact: &Path, volume: &Path) -> Result<Vec<Delivery>, Error> {
-    let mut all = Vec::new();
-    for (place, kind) in &project.places {
-        let Place::Beside { path, is_writable, shipped: Some(_) } = kind else { continue };
-        let below = project.places.keys().filter(|it| *it != place);
-        let nested = below.filter_map(|it| Path::new(it).strip_prefix(place).ok());
-        let files = Files {
-            place: place.clone(),
-            shown: path.into(),
-            volume: volume.to_owned(),
-            artifact: artifact.to_owned(),
-            nested: nested.map(Path::to_owned).collect(),
-            private: project.private.clone(),
-        };
-        let record = files.read_record()?;
-        if Some(record.artifact.as_os_str()) == artifact.file_name() {
-            continue;
+impl Due {
+    /// Returns `None` if the volume has the files of `project`, which are extracted in `artifact`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the artifact or the record cannot be read.
+    pub fn find(
+        project: &Project,
+        artifact: Option<&Path>,
+        volume: &Path,
+        is_deploy: bool,
+    ) -> Result<Option<Due>, Error> {
+        let rules = &project.rules;
+        let beside = project.places.iter().filter(|(_, it)| matches!(it, Place::Beside { .. }));
+        let places: BTreeSet<String> = beside.map(|(place, _)| place.clone()).collect();
+        let mut id =
+            artifact.and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
+        if !rules.checkout.is_empty() {
+            id += &blake3::hash(serde_json::json!([rules, places]).to_string().as_bytes()).to_hex()
+                [..16];
         }
-        let settings = Settings {
-            is_writable: *is_writable,
-            overwrites: project.overwritten.contains(place),
-            is_taken_over: project.is_taken_over,
+        let record = read_record(project, &places, volume)?;
+        if places.is_empty() || id.is_empty() || record.has(&id) {
+            return Ok(None);
+        }
+
+        let version = Version {
+            id,
+            is_deploy,
+            checkout: rules.checkout.clone(),
+            is_partial: rules.is_partial,
+            files: artifact.map_or(Ok(BTreeMap::new()), |it| list(project, &places, it))?,
+            places,
+            overwritten: rules.overwritten.clone(),
+            databases: rules.databases.clone(),
         };
-        let name = artifact.file_name().unwrap_or_default().into();
-        let comparison = delivery::Delivery::new(settings, record, name, files.shipped()?);
-        all.push(Delivery { place: place.clone(), shown: path.clone(), files, comparison });
+        let disk = Disk {
+            volume: volume.to_owned(),
+            artifact: artifact.map_or_default(Path::to_owned),
+            ignored: Ignored::of(rules)?,
+            owners: BTreeMap::new(),
+            usual_owner: rules.owner,
+        };
+        Ok(Some(Due { version, record, disk }))
+    }
+
+    /// Returns the paths that the delivery would change, and its questions. Only the result for stopped services
+    /// is final.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read.
+    pub fn compare(&self) -> Result<(BTreeSet<String>, Vec<Question>), Error> {
+        let delivery = Delivery::new(&self.version, self.record.clone(), &self.disk)?;
+        Ok((delivery.changed().map(str::to_owned).collect(), delivery.questions(describe_place)))
+    }
+
+    /// Changes the files that are not in question. No service may be using them. `owners` has the user of the
+    /// services that write to each place, if that is not root.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read or written. The delivery can then be repeated, or replaced by another.
+    pub fn perform(mut self, owners: BTreeMap<String, (u32, u32)>) -> Result<(), Error> {
+        self.disk.owners = owners;
+        Delivery::new(&self.version, self.record, &self.disk)?.perform(&mut self.disk)
+    }
+}
+
+/// Without a valid record every file counts as a service's, which loses nothing.
+fn read_record(
+    project: &Project,
+    places: &BTreeSet<String>,
+    volume: &Path,
+) -> Result<Record, Error> {
+    let path = volume.join(OWN_DIRECTORY).join(RECORD);
+    match fs::read(&path) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let is_written = |it: &&String| {
+                matches!(project.places[*it], Place::Beside { is_writable: true, .. })
+            };
+            Ok(migrate::record(
+                volume,
+                places,
+                &places.iter().filter(is_written).collect::<Vec<_>>(),
+            ))
+        }
+        Err(error) => Err(failed("read", &path)(error)),
+    }
+}
+
+/// Returns the entries of an extracted artifact.
+fn list(
+    project: &Project,
+    places: &BTreeSet<String>,
+    artifact: &Path,
+) -> Result<BTreeMap<String, Entry>, Error> {
+    let rules = &project.rules;
+    let path = artifact.join(MANIFEST);
+    let manifest = match rules.checkout.is_empty() {
+        true => Manifest { permissions: rules.permissions.clone(), ..Manifest::default() },
+        false => fs::read(&path)
+            .and_then(|it| Ok(serde_json::from_slice(&it)?))
+            .map_err(failed("read", &path))?,
+    };
+
+    let mut all = BTreeMap::new();
+    let mut left: Vec<String> = places.iter().cloned().collect();
+    while let Some(path) = left.pop() {
+        let Some(found) = lookup(artifact, &path)?.filter(|_| !all.contains_key(&path)) else {
+            continue;
+        };
+        left.extend(entries(artifact, &path)?);
+        let source = match rules.is_repository {
+            true if manifest.untracked.contains(&path) || rules.is_partial => {
+                Source::Untracked(rules.checkout.clone())
+            }
+            true => Source::Repository,
+            false => Source::Directory(rules.checkout.clone()),
+        };
+        let permissions =
+            manifest.permissions.get(&path).copied().unwrap_or(usual_permissions(&found));
+        let contents = describe(&artifact.join(&path), &found)?;
+        all.insert(path, Entry { contents, permissions, source });
     }
     Ok(all)
 }
@@ -80,215 +174,152 @@ pub fn due(project: &Project, artifact: &Path, volume: &Path) -> Result<Vec<Deli
 /// # Errors
 ///
 /// Fails if one cannot be created, or is not a directory.
-pub fn create_parents(volume: &Path, place: &Path) -> Result<(), Error> {
-    let mut path = volume.to_owned();
-    for part in place.parent().into_iter().flat_map(Path::components) {
-        path.push(part);
-        match lookup(&path)? {
+pub fn create_parents(volume: &Path, place: &str) -> Result<(), Error> {
+    for parent in ancestors(place) {
+        let path = volume.join(parent);
+        match lookup(volume, parent)? {
             Some(found) if found.is_dir() => {}
             Some(_) => return Err(failed("enter", &path)(ErrorKind::NotADirectory.into())),
-            None => {
-                fs::create_dir(&path).map_err(failed("create", &path))?;
-                set_mode(&path, 0o755)?;
-            }
+            None => fs::create_dir(&path)
+                .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
+                .map_err(failed("create", &path))?,
         }
     }
     Ok(())
 }
 
-impl Delivery {
-    /// Compares the place with the artifact. Only the result for stopped services is final.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be read.
-    pub fn outcome(&self) -> Result<Outcome, Error> {
-        self.comparison.outcome(&self.files)
-    }
-
-    /// Acts on the [`outcome`](Self::outcome), and returns it. No service may be using a place that is updated.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be read or written. The delivery can then be repeated, or replaced by another.
-    pub fn perform(mut self) -> Result<Outcome, Error> {
-        self.comparison.perform(&mut self.files)
-    }
-
-    /// Returns a file that the project no longer has, but which stays because the place is writable.
-    #[must_use]
-    pub fn leftover(&self) -> Option<PathBuf> {
-        self.comparison.leftover(&self.files)
+impl Disk {
+    fn apply_permissions(&self, file: &Path, path: &str, entry: &Entry) -> io::Result<()> {
+        let of_place = self.owners.iter().rfind(|(place, _)| is_within(path, place));
+        let (user, group) =
+            entry.permissions.owner.or(of_place.map(|(_, it)| *it)).unwrap_or(self.usual_owner);
+        lchown(file, Some(user), Some(group))?;
+        match entry.contents.starts_with(LINK) {
+            true => Ok(()),
+            false => fs::set_permissions(file, fs::Permissions::from_mode(entry.permissions.mode)),
+        }
     }
 }
 
-impl delivery::Place<PathBuf> for Files {
+impl Volume for Disk {
     type Error = Error;
 
-    fn describe(&self, path: &PathBuf) -> Result<Option<String>, Error> {
-        let has_parent = path.parent().is_none_or(|it| self.target(it).is_dir());
-        if has_parent { describe(&self.target(path)) } else { Ok(None) }
+    fn is_ignored(&self, path: &str, is_directory: bool) -> bool {
+        self.ignored.has(path, is_directory)
     }
 
-    fn is_file(&self, path: &PathBuf) -> bool {
-        self.target(path).is_file()
+    fn describe(&self, path: &str) -> Result<Option<String>, Error> {
+        let Some(found) = lookup(&self.volume, path)? else { return Ok(None) };
+        let contents = describe(&self.volume.join(path), &found)?;
+        // SQLite's latest commits may be only in its log.
+        let has_log = lookup(&self.volume, &format!("{path}-wal"))?.is_some_and(|it| it.len() > 0);
+        Ok(Some(if has_log && found.is_file() { contents + " with a log" } else { contents }))
     }
 
-    fn is_directory(&self, path: &PathBuf) -> Result<bool, Error> {
-        Ok(lookup(&self.target(path))?.is_some_and(|it| it.is_dir()))
+    fn entries(&self, path: &str) -> Result<Vec<String>, Error> {
+        entries(&self.volume, path)
     }
 
-    fn is_empty(&self, path: &PathBuf) -> Result<bool, Error> {
-        let path = &self.target(path);
-        match lookup(path)? {
-            Some(found) if found.is_dir() => {
-                Ok(fs::read_dir(path).map_err(failed("read", path))?.next().is_none())
-            }
-            found => Ok(found.is_none_or(|it| it.is_file() && it.len() == 0)),
+    fn is_empty(&self, path: &str) -> Result<bool, Error> {
+        match lookup(&self.volume, path)? {
+            Some(found) if found.is_dir() => Ok(self.entries(path)?.is_empty()),
+            found => Ok(found.is_some_and(|it| it.is_file() && it.len() == 0)),
         }
     }
 
-    fn files_with_data(&self) -> Result<Vec<PathBuf>, Error> {
-        let mut files = Vec::new();
-        for path in self.walk(&self.target("".as_ref()))? {
-            if lookup(&self.target(&path))?.is_some_and(|it| it.is_file() && it.len() > 0) {
-                files.push(path);
-            }
-        }
-        Ok(files)
+    fn remove(&mut self, path: &str) -> Result<(), Error> {
+        let file = self.volume.join(path);
+        let removed = match lookup(&self.volume, path)? {
+            Some(found) if found.is_dir() => fs::remove_dir(&file),
+            Some(_) => fs::remove_file(&file),
+            None => Ok(()),
+        };
+        removed.map_err(failed("remove", &file))
     }
 
-    fn shown(&self, path: &PathBuf) -> PathBuf {
-        join(&self.shown, path)
+    fn rename(&mut self, from: &str, to: &str) -> Result<(), Error> {
+        create_parents(&self.volume, to)?;
+        let from = self.volume.join(from);
+        fs::rename(&from, self.volume.join(to)).map_err(failed("move", &from))
     }
 
-    fn remove(&mut self, path: &PathBuf) -> Result<(), Error> {
-        remove(&self.target(path))
+    fn link(&mut self, from: &str, to: &str) -> Result<(), Error> {
+        create_parents(&self.volume, to)?;
+        let from = self.volume.join(from);
+        fs::hard_link(&from, self.volume.join(to)).map_err(failed("keep a copy of", &from))
     }
 
-    fn set_aside(&mut self, path: &PathBuf) -> Result<(), Error> {
-        let kept = Path::new(REPLACED).join(join(self.place.as_ref(), path));
-        let file = self.target(path);
-        if lookup(&file)?.is_some_and(|it| it.is_file())
-            && lookup(&self.volume.join(&kept))?.is_none()
-        {
-            create_parents(&self.volume, &kept)?;
-            fs::hard_link(&file, self.volume.join(kept)).map_err(failed("keep", &file))?;
-        }
-        Ok(())
-    }
-
-    fn install(&mut self, path: &PathBuf, contents: &str) -> Result<(), Error> {
-        let top = self.target("".as_ref());
-        let Permissions { owner, mode } =
-            Permissions::of(&fs::symlink_metadata(&top).map_err(failed("read", &top))?);
-        let draft = self.volume.join(OWN_DIRECTORY).join("delivering");
-        let target = self.target(path);
-        let source = join(&self.artifact.join(&self.place), path);
-        remove(&draft)?;
-        let created = match contents {
+    fn install(&mut self, path: &str, entry: &Entry) -> Result<(), Error> {
+        let name = format!("{OWN_DIRECTORY}/delivering");
+        let draft = self.volume.join(&name);
+        let source = self.artifact.join(path);
+        self.remove(&name)?;
+        let created = match entry.contents.as_str() {
             DIRECTORY => fs::create_dir(&draft),
-            _ if contents.starts_with(LINK) => {
+            link if link.starts_with(LINK) => {
                 fs::read_link(&source).and_then(|it| symlink(it, &draft))
             }
             _ => fs::copy(&source, &draft).map(drop),
         };
-        let private = self.private.get(&join(self.place.as_ref(), path)).filter(|_| target != top);
-        let (user, group) = private.map_or(owner, |it| it.owner);
         created
-            .and_then(|()| lchown(&draft, Some(user), Some(group)))
+            .and_then(|()| self.apply_permissions(&draft, path, entry))
             .map_err(failed("copy", &source))?;
-        let is_executable = contents == DIRECTORY || contents.ends_with(EXECUTABLE);
-        // A single file keeps the mode that it began with, since a program may insist on it.
-        let base = if target == top && !top.is_dir() { mode & 0o666 } else { 0o644 };
-        let base = private.map_or(base, |it| it.mode & 0o666);
-        if !contents.starts_with(LINK) {
-            set_mode(&draft, base | if is_executable { (base & 0o444) >> 2 } else { 0 })?;
-        }
-        if contents == DIRECTORY || self.is_directory(path)? {
-            remove(&target)?;
-        }
-        fs::rename(&draft, &target).map_err(failed("write", &target))
+        self.rename(&name, path)
     }
 
-    fn write_record(&mut self, record: &Record<PathBuf>) -> Result<(), Error> {
-        let path = self.record_path();
+    fn set_permissions(&mut self, path: &str, entry: &Entry) -> Result<(), Error> {
+        let file = self.volume.join(path);
+        self.apply_permissions(&file, path, entry).map_err(failed("set the owner of", &file))
+    }
+
+    fn write_record(&mut self, record: &Record) -> Result<(), Error> {
+        let path = self.volume.join(OWN_DIRECTORY).join(RECORD);
         let draft = path.with_extension("new");
         let write = || -> io::Result<()> {
             let mut file = File::create(&draft)?;
             file.write_all(&serde_json::to_vec(record)?)?;
-            file.sync_all()?;
+            // The record must not survive a crash without the files that it lists.
+            #[cfg(target_os = "linux")]
+            nix::unistd::syncfs(&file)?;
             fs::rename(&draft, &path)
         };
         write().map_err(failed("write", &path))
     }
 }
 
-impl Files {
-    fn target(&self, path: &Path) -> PathBuf {
-        join(&self.volume.join(&self.place), path)
-    }
-
-    fn shipped(&self) -> Result<Listing<PathBuf>, Error> {
-        let source = self.artifact.join(&self.place);
-        let mut shipped = Listing::new();
-        for path in self.walk(&source)? {
-            let contents = describe(&join(&source, &path))?;
-            shipped.extend(contents.map(|it| (path, it)));
+/// Returns `None` if there is no such entry, or if the path to it leads through a link.
+fn lookup(top: &Path, path: &str) -> Result<Option<Metadata>, Error> {
+    let mut found = None::<Metadata>;
+    for part in ancestors(path).chain([path]).map(|it| top.join(it)) {
+        if found.is_some_and(|it| !it.is_dir()) {
+            return Ok(None);
         }
-        Ok(shipped)
-    }
-
-    /// Returns the paths at and below `top`, without the nested places.
-    fn walk(&self, top: &Path) -> Result<Vec<PathBuf>, Error> {
-        let mut all = vec![PathBuf::new()];
-        let mut next = 0;
-        while let Some(path) = all.get(next).cloned() {
-            next += 1;
-            let directory = join(top, &path);
-            if !lookup(&directory)?.is_some_and(|it| it.is_dir()) {
-                continue;
+        found = match fs::symlink_metadata(&part) {
+            Err(error)
+                if [ErrorKind::NotFound, ErrorKind::InvalidFilename].contains(&error.kind()) =>
+            {
+                return Ok(None);
             }
-            for entry in fs::read_dir(&directory).map_err(failed("read", &directory))? {
-                let child = path.join(entry.map_err(failed("read", &directory))?.file_name());
-                all.extend(Some(child).filter(|it| !self.nested.contains(it)));
-            }
-        }
-        Ok(all)
+            found => Some(found.map_err(failed("read", &part))?),
+        };
     }
-
-    fn record_path(&self) -> PathBuf {
-        let name = blake3::hash(self.place.as_bytes()).to_hex();
-        self.volume.join(OWN_DIRECTORY).join(format!("delivered-{:.16}", name.as_str()))
-    }
-
-    /// Without a valid record every file counts as a service's, which loses nothing.
-    fn read_record(&self) -> Result<Record<PathBuf>, Error> {
-        let path = self.record_path();
-        match fs::read(&path) {
-            Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Record::default()),
-            Err(error) => Err(failed("read", &path)(error)),
-        }
-    }
+    Ok(found)
 }
 
-/// Joining an empty path would add a slash, which a file cannot have.
-fn join(top: &Path, path: &Path) -> PathBuf {
-    top.components().chain(path.components()).collect()
-}
-
-fn lookup(path: &Path) -> Result<Option<Metadata>, Error> {
-    match fs::symlink_metadata(path) {
-        Err(error) if [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) => {
-            Ok(None)
-        }
-        found => found.map(Some).map_err(failed("read", path)),
+fn entries(top: &Path, path: &str) -> Result<Vec<String>, Error> {
+    if !lookup(top, path)?.is_some_and(|it| it.is_dir()) {
+        return Ok(Vec::new());
     }
+    let directory = top.join(path);
+    let name = |entry: io::Result<fs::DirEntry>| {
+        Ok(format!("{path}/{}", entry?.file_name().to_string_lossy()))
+    };
+    fs::read_dir(&directory)
+        .and_then(|all| all.map(name).collect())
+        .map_err(failed("read", &directory))
 }
 
-fn describe(path: &Path) -> Result<Option<String>, Error> {
-    let Some(found) = lookup(path)? else { return Ok(None) };
+fn describe(path: &Path, found: &Metadata) -> Result<String, Error> {
     let describe = || -> io::Result<String> {
         if found.is_symlink() {
             return Ok(format!("{LINK}{}", fs::read_link(path)?.display()));
@@ -296,24 +327,8 @@ fn describe(path: &Path) -> Result<Option<String>, Error> {
         if !found.is_file() {
             return Ok(if found.is_dir() { DIRECTORY } else { "special" }.to_owned());
         }
-        let mut hasher = blake3::Hasher::new();
-        io::copy(&mut File::open(path)?, &mut hasher)?;
-        let kind = if found.permissions().mode() & 0o100 == 0 { "" } else { EXECUTABLE };
-        Ok(format!("{:.32}{kind}", hasher.finalize().to_hex().as_str()))
+        let hash = blake3::Hasher::new().update_reader(File::open(path)?)?.finalize();
+        Ok(hash.to_hex()[..32].to_owned())
     };
-    describe().map(Some).map_err(failed("read", path))
-}
-
-/// Removes a file, a link or an empty directory, if there is one.
-fn remove(path: &Path) -> Result<(), Error> {
-    let removed = match lookup(path)? {
-        Some(found) if found.is_dir() => fs::remove_dir(path),
-        Some(_) => fs::remove_file(path),
-        None => Ok(()),
-    };
-    removed.map_err(failed("remove", path))
-}
-
-fn set_mode(path: &Path, mode: u32) -> Result<(), Error> {
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed("write", path))
+    describe().map_err(failed("read", path))
 }

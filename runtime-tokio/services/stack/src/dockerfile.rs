@@ -1,18 +1,17 @@
 //! The project that a Dockerfile without a Compose file stands for: one service, which is built from it.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_apps::stack::plan::variables::Values;
 use serde_json::json;
 
-use crate::error::{Error, failed};
-use crate::model::built_image;
-use crate::reading::{Files, Reading, USUAL_NAMES};
+use crate::files::{Files, USUAL_NAMES};
+use crate::model::literal;
 
 const NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
-const SERVICE: &str = "web";
+pub(crate) const SERVICE: &str = "web";
 /// The port of an image that exposes none.
-const USUAL_PORT: u16 = 80;
+pub(crate) const USUAL_PORT: u16 = 80;
 
 /// Returns the Dockerfile that `path` is by its name, or that it has if it is a directory without a Compose file.
 #[must_use]
@@ -34,57 +33,32 @@ impl Files {
     #[must_use]
     pub fn dockerfile(&self) -> Option<PathBuf> {
         match &self.files[..] {
-            [] => dockerfile_at(&self.directory),
+            [] => dockerfile_at(&self.checkout.directory),
             [only] => dockerfile_at(only),
             _ => None,
         }
     }
 
     /// Returns the standard input for Compose, which is the Compose file for a Dockerfile.
-    pub(crate) fn input(&self) -> Result<Vec<u8>, Error> {
-        let Some(path) = self.dockerfile() else { return Ok(Vec::new()) };
-        let mut environment = BTreeMap::new();
-        for file in &self.env_files {
-            environment
-                .extend(variables(&std::fs::read_to_string(file).map_err(failed("read", file))?));
-        }
+    pub(crate) fn input(&self) -> Vec<u8> {
+        let Some(path) = self.dockerfile() else { return Vec::new() };
         let web = json!({
             "build": { "context": ".", "dockerfile": literal(&path.to_string_lossy()) },
-            "environment": environment,
             "restart": "unless-stopped",
         });
-        Ok(json!({ "services": { SERVICE: web } }).to_string().into_bytes())
+        json!({ "services": { SERVICE: web } }).to_string().into_bytes()
     }
-}
-
-impl Reading {
-    /// Returns the name of a Dockerfile's image.
-    #[must_use]
-    pub fn only_image(&self) -> String {
-        built_image(&self.name(), SERVICE)
-    }
-
-    /// Gives a Dockerfile's service the ports of its image, which only the build reveals.
-    pub fn expose(&mut self, ports: &[u16]) {
-        let ports = if ports.is_empty() { &[USUAL_PORT] } else { ports };
-        self.model["services"][SERVICE]["expose"] = ports.iter().map(u16::to_string).collect();
-    }
-}
-
-fn literal(text: &str) -> String {
-    text.replace('$', "$$")
 }
 
 /// Reads variables as `docker run --env-file` does: a value is the rest of its line, and a name without one
 /// takes this process's. Compose would cut a password at its first `$` or `#`.
-fn variables(file: &str) -> impl Iterator<Item = (String, Option<String>)> {
+pub(crate) fn variables(file: &str) -> Values {
+    let read = |line: &str| match line.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((line.trim_end().to_owned(), std::env::var(line.trim_end()).ok()?)),
+    };
     let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim_start);
-    lines.filter(|it| !it.is_empty() && !it.starts_with('#')).map(|line| {
-        match line.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(literal(value))),
-            None => (line.trim_end().to_owned(), None),
-        }
-    })
+    lines.filter(|it| !it.is_empty() && !it.starts_with('#')).filter_map(read).collect()
 }
 
 #[cfg(test)]
@@ -93,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_value_is_the_rest_of_its_line() {
-        let read: Vec<_> = variables("\u{feff}A=pa$word #1\r\n\n  # no\nB\n").collect();
-        assert_eq!(read, [("A".into(), Some("pa$$word #1".into())), ("B".into(), None)]);
+        let read = variables("\u{feff}A=pa$word #1\r\n\n  # no\nNOT_IN_THE_ENVIRONMENT\n");
+        assert_eq!(Vec::from_iter(read), [("A".into(), "pa$word #1".into())]);
     }
 }

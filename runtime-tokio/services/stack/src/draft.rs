@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_apps::definition::{Definition, MAX_LIMIT_MS};
+use quorate_apps::stack::plan::{self, Plan};
 use quorate_apps::stack::{Service, Stack, VOLUME, secret_name};
 use quorate_apps::words::{Name, Span};
 use serde_json::{Value as Json, json};
 
+use crate::earlier::Earlier;
 use crate::error::Error;
 use crate::model::{built_image, dependencies, entries_mut, services, take, text};
-use crate::mounts::{Mounts, Source, normalized};
-use crate::ports::{Ports, Target, choose_web};
-use crate::project::{Mount, Place, Project};
+use crate::mounts::Mounts;
+use crate::ports::{Ports, Target};
+use crate::project::{Mount, Project};
 use crate::reading::Reading;
 use crate::settings::{Command, Options, Settings, wrong};
+use crate::site::{choose_web, open_ports};
 
 /// The default `start_within`, in milliseconds. Many images install their program at the first start.
 const START_WITHIN_MS: u64 = 300_000;
@@ -23,8 +26,6 @@ const START_WITHIN_MS: u64 = 300_000;
 const STOP_WITHIN_MS: u64 = 120_000;
 /// Compose's default `stop_grace_period`, in milliseconds.
 const GRACE_MS: u64 = 10_000;
-/// The option that remembers which variables have no value.
-const UNSET: &str = "unset";
 /// The keys of a service that have served their purpose, or that name files of the user's machine.
 const RESOLVED_KEYS: [&str; 6] =
     ["build", "develop", "env_file", "label_file", "profiles", "pull_policy"];
@@ -37,14 +38,18 @@ pub struct Draft {
     pub definition: Definition,
     /// The project.
     pub project: Project,
-    /// The paths beside the Compose file that services mount, each before those below it.
-    pub sources: Vec<Source>,
+    /// The volumes and paths that may begin with a machine's data.
+    pub replicate: Vec<String>,
+    /// The paths in which the user's changes replace a service's.
+    pub(crate) overwrite: Vec<String>,
+    /// The paths that deploys leave alone.
+    pub(crate) keep: Vec<String>,
     /// What the user should know.
     pub notes: Vec<String>,
 }
 
 impl Draft {
-    /// `given` are the command's options, and `running` is the stack that this version replaces.
+    /// `given` are the command's options, and `earlier` is what this version replaces.
     ///
     /// # Errors
     ///
@@ -53,21 +58,26 @@ impl Draft {
         reading: &Reading,
         name: &Name,
         given: &Options,
-        running: Option<&Stack>,
+        earlier: &Earlier,
     ) -> Result<Draft, Error> {
         let mut model = reading.model.clone();
-        let earlier = running.map_or_default(|it| it.options.clone());
-        let (settings, options) = Settings::read(model.get("x-quorate"), given, &earlier)?;
+        let remembered = earlier.stack().map_or_default(|it| it.options.clone());
+        let (settings, options) = Settings::read(model.get("x-quorate"), given, &remembered)?;
         let mut stack = Stack::new(secret_name(name, 0));
         stack.options = options;
-        let mut notes = Vec::from_iter(check_variables(reading, running, &mut stack)?);
+        // An answer about a file of variables holds once, since the checkout is then known.
+        for key in ["keep", "overwrite"] {
+            let entries = stack.options.get_mut(key);
+            entries.into_iter().for_each(|all| all.retain(|it| !reading.has_variables_in(it)));
+        }
+
         let web = match (settings.host.list(), &settings.web) {
             ([], None) if settings.routes().next().is_some() => {
                 return Err(Error::Setting("`routes` needs a name: add `--host`".into()));
             }
             ([], None) => None,
             ([], Some(_)) => return Err(Error::Setting("`web` needs a name: add `--host`".into())),
-            (_, requested) => Some(choose_web(&model, requested.as_deref())?),
+            (_, requested) => Some(choose_web(&model, requested.as_deref(), earlier.site())?),
         };
         stack.web = web.as_ref().map(|(service, _)| service.clone());
         let routed = settings.routes().filter_map(|(service, port)| {
@@ -76,13 +86,23 @@ impl Draft {
         let forwarded: Vec<Target> =
             settings.tcp.iter().map(|it| (it.service.clone(), it.port)).chain(routed).collect();
         let mut ports = Ports::of(&model, web.as_ref(), &forwarded);
+        stack.plan = Some(Plan {
+            format: plan::FORMAT,
+            project: reading.name(),
+            files: reading.files.clone(),
+            ports: open_ports(&model, &ports.withheld),
+            variables: reading.variables.clone(),
+            take_over: earlier.plan().and_then(|it| it.take_over.clone()),
+            ..Plan::default()
+        });
         let mut project =
             Project { withheld: std::mem::take(&mut ports.withheld), ..Project::default() };
-        let mut mounts =
-            Mounts::new(reading, &mut project, settings.exclude.list(), settings.replicate.list());
+        project.templates = reading.templates.clone();
+
+        let mut mounts = Mounts::new(reading, &mut project, &settings, earlier);
         mounts.rewrite(&mut model)?;
         stack.local = mounts.local;
-        notes.extend(mounts.notes);
+        let mut notes = mounts.notes;
         let updated = simplify(&mut model)?;
         project.model = model;
         describe_services(&project, &updated, &ports, &settings, &mut stack);
@@ -94,34 +114,10 @@ impl Draft {
             );
         }
         let definition = define(name, &project, &settings, web.map(|(_, port)| port), stack)?;
-        let sources = sources(&project, &reading.directory);
-        for entry in settings.overwrite.list() {
-            let path = normalized(&reading.directory.join(entry));
-            match sources.iter().find(|it| it.path == path) {
-                Some(source) => drop(project.overwritten.insert(source.place.clone())),
-                None => notes.push(format!("no service mounts `{entry}`: check its spelling")),
-            }
-        }
-        Ok(Draft { definition, project, sources, notes })
+        let [replicate, overwrite, keep] =
+            [settings.replicate, settings.overwrite, settings.keep].map(|it| it.list().to_vec());
+        Ok(Draft { definition, project, replicate, overwrite, keep, notes })
     }
-}
-
-/// Compose only warns of a variable without a value, and many files have optional ones. One that the running
-/// version did not lack is a mistake, such as a missing `.env`, which would replace a password.
-fn check_variables(
-    reading: &Reading,
-    running: Option<&Stack>,
-    stack: &mut Stack,
-) -> Result<Option<String>, Error> {
-    let accepted = stack.options.remove(UNSET).unwrap_or_default();
-    let unset: Vec<String> = reading.unset.iter().cloned().collect();
-    let new: Vec<String> = unset.iter().filter(|it| !accepted.contains(it)).cloned().collect();
-    if !new.is_empty() && running.is_some() {
-        return Err(Error::Unset(new));
-    }
-    stack.options.extend((!unset.is_empty()).then(|| (UNSET.to_owned(), unset)));
-    Ok((!new.is_empty())
-        .then(|| format!("these variables are not set, and are empty: {}", new.join(", "))))
 }
 
 /// Removes what a node does not need. Returns the services whose images each deploy updates.
@@ -165,12 +161,12 @@ fn describe_services(
 ) {
     let written: Vec<Mount> = project.mounts().into_iter().filter(|it| it.is_writable).collect();
     let image = |name: &str| text(&project.model["services"][name]["image"]);
-    let own_images: Vec<String> = updated.iter().chain(&stack.web).map(|it| image(it)).collect();
+    let own_images: Vec<String> = updated.iter().map(|it| image(it)).collect();
     for (name, _) in services(&project.model) {
         let mut service = Service::default();
         service.image = image(name);
-        service.keeps_image =
-            written.iter().any(|it| it.service == *name) && !own_images.contains(&service.image);
+        // The node withdraws that from a service without data, since only it knows the images.
+        service.keeps_image = !own_images.contains(&service.image);
         service.ports = ports.taken[name].clone();
         service.tcp =
             settings.tcp.iter().filter(|it| it.service == *name).map(|it| it.listen).collect();
@@ -243,17 +239,4 @@ fn stop_time_ms(model: &Json) -> u64 {
         grace_ms(name) + longest.unwrap_or(0) + 3 * GRACE_MS
     };
     services(model).map(|(name, _)| with_dependencies(name)).max().unwrap_or(0)
-}
-
-fn sources(project: &Project, directory: &Path) -> Vec<Source> {
-    let source = |(place, kind): (&String, &Place)| match kind {
-        Place::Beside { path, is_writable, .. } => Some(Source {
-            place: place.clone(),
-            path: normalized(&directory.join(path)),
-            shown: path.clone(),
-            is_writable: *is_writable,
-        }),
-        _ => None,
-    };
-    project.places.iter().filter_map(source).collect()
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_apps::stack::plan::Question;
+
 /// A project that cannot be read or used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -22,20 +24,15 @@ pub enum Error {
     /// A setting is wrong, for this reason.
     #[error("{0}")]
     Setting(String),
-    /// The web service is not obvious. These describe the choices, the likely ones first.
+    /// Only the user can decide these.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Questions(Vec<Question>),
+    /// A value in this line of this file has a `$` that begins the name of no variable.
     #[error(
-        "name the service and the container's port that the ingress is to serve, with `--web SERVICE:PORT`. \
-         The services are: {}",
-        .0.join(", ")
+        "{0}, line {1}: Compose would cut the value at its `$`, because no variable has that name: put the value \
+         in single quotes"
     )]
-    WhichWeb(Vec<String>),
-    /// These variables have no value.
-    #[error(
-        "the file uses `{}` without a value, which the running version did not: set it in `.env` or in \
-         the environment, to an empty value if that is intended",
-        .0.join("`, `")
-    )]
-    Unset(Vec<String>),
+    Dollar(String, usize),
     /// The project does not fit in a secret of this many bytes.
     #[error(
         "the project and its `secrets` have more than {0} bytes when compressed: move large values into \
@@ -45,6 +42,12 @@ pub enum Error {
     /// A stored project cannot be decoded.
     #[error("its Compose project is damaged, or from a later version: deploy the file again")]
     Unreadable,
+}
+
+impl From<Question> for Error {
+    fn from(question: Question) -> Error {
+        Error::Questions(vec![question])
+    }
 }
 
 /// Returns the function that describes a failure to do `action` to `path`.

@@ -9,9 +9,12 @@
 //!
 //! | modules | job |
 //! |---|---|
-//! | `compose`, `reading` | find Compose, and have it read a project |
-//! | `draft`, `mounts`, `ports`, `settings` | turn that into a definition and a [`Project`] |
-//! | `project`, `model` | the project as it is stored, and access to its JSON |
+//! | `compose`, `files`, `reading`, `checkout` | find Compose, and have it read a project |
+//! | `variables`, `templates`, `assignment` | merge its variables with the stored ones, and change them later |
+//! | `draft`, `earlier`, `mounts`, `ports`, `site`, `settings` | turn that into a definition and a [`Project`] |
+//! | [`shipment`], `databases`, `rules` | select the files that a deploy uploads |
+//! | `planning`, `migrate` | list its mounts for the plan; read what 0.3.0 has stored |
+//! | `project`, `encoding`, `model` | the project as it is stored, and access to its JSON |
 //! | `release` | the services that run beside a release command |
 //! | `render`, `export` | the Compose file for a node, and the one for plain Compose |
 //! | [`delivery`] | brings the files beside the Compose file into the volume |
@@ -19,44 +22,60 @@
 //! The stack's volume has this layout:
 //!
 //! ```text
-//! volumes/NAME                 a named volume
-//! named/NAME                   one that has a `name` of its own, or is external
+//! volumes/KEY                  the volume that Compose calls PROJECT_KEY
+//! named/NAME                   one of any other name
 //! anonymous/SERVICE/PATH       an anonymous volume, or an image's `VOLUME`; PATH is escaped
 //! project/PATH                 a file or directory beside the Compose file
 //! parent-N/PATH                one that is N directories above it
-//! host/PATH                    an absolute path that the user has chosen to replicate
-//! replaced/PLACE               files from a take-over that a deploy has replaced
+//! host/PATH                    an absolute path
+//! replaced/…                   what a deploy has replaced or removed
 //! .quorate/                    what was delivered, and drafts
 //! ```
 #![forbid(unsafe_code)]
 
+mod assignment;
+mod checkout;
 mod compose;
+mod databases;
 pub mod delivery;
 mod dockerfile;
 mod draft;
+mod earlier;
+mod encoding;
 mod error;
 mod export;
+mod files;
+mod migrate;
 mod model;
 mod mounts;
+mod planning;
 mod ports;
 mod project;
 mod reading;
 mod release;
 mod render;
+mod rules;
 mod settings;
+pub mod shipment;
+mod site;
+mod templates;
 #[cfg(test)]
 mod tests;
+mod variables;
 
+pub use assignment::Stored;
+pub use checkout::Checkout;
 pub use compose::Compose;
 pub use dockerfile::dockerfile_at;
 pub use draft::Draft;
+pub use earlier::Earlier;
 pub use error::Error;
 pub use export::ExportedFile;
-pub use mounts::Source;
-pub use project::{
-    Mount, OWN_DIRECTORY, Permissions, Place, Project, anonymous_place, describe_place,
-};
-pub use reading::{Files, Reading, USUAL_NAMES};
+pub use files::{Files, USUAL_NAMES};
+pub use migrate::plan_of as plan_of_earlier_release;
+pub use planning::ImageVolumes;
+pub use project::{Mount, OWN_DIRECTORY, Place, Project, anonymous_place, describe_place};
+pub use reading::Reading;
 pub use render::{
     Image, LEASE_DIRECTORY, RESTART_LABEL, Rendered, STACK_LABEL, Site, VERSION_LABEL,
 };

@@ -1,21 +1,24 @@
 //! Decides where each mount's data is: in the stack's volume, in the project's secret, or on the machine.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use quorate_apps::stack::Local;
 use serde_json::{Value as Json, json};
 
-use crate::error::{Error, failed};
-use crate::model::{entries, entries_mut, items, items_mut, literal, replicas, take, text};
-use crate::project::{Place, Project, SEALED, anonymous_place};
+use crate::earlier::Earlier;
+use crate::error::Error;
+use crate::model::{
+    entries, entries_mut, items, items_mut, literal, replicas, services, take, text,
+};
+use crate::project::{Place, Project, anonymous_place};
 use crate::reading::Reading;
+use crate::settings::Settings;
+
+mod sealed;
 
 /// What a container mounts from these is the machine's own state, and not its data.
-const SYSTEM_PATHS: [&str; 11] = [
+const SYSTEM_PATHS: [&str; 9] = [
     "/dev",
     "/etc/localtime",
     "/etc/timezone",
@@ -23,37 +26,33 @@ const SYSTEM_PATHS: [&str; 11] = [
     "/proc",
     "/run",
     "/sys",
-    "/tmp",
     "/usr/lib",
-    "/var/lib/docker",
     "/var/run",
 ];
+/// Removable disks are mounted here.
+const MEDIA_PATH: &str = "/run/media";
 /// Many files mount these, and a list of them would bury the mounts that matter.
 const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
-/// Maximum size of a confidential file, in bytes.
-const MAX_SEALED_BYTES: u64 = 256 << 10;
+/// A volume of one of these types is the same on every node, or is meant to be temporary.
+const PORTABLE_TYPES: [&str; 7] = ["ceph", "cifs", "glusterfs", "nfs", "nfs4", "smb3", "tmpfs"];
 
-/// A file or directory on the user's machine that a place may begin with.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Source {
-    /// Its path in the volume and in the artifact.
-    pub place: String,
-    /// Its absolute path.
-    pub path: PathBuf,
-    /// Its path relative to the Compose file, as in `./conf`.
-    pub shown: String,
-    /// Whether a service can write to it.
-    pub is_writable: bool,
+/// Returns whether a path has the machine's own state, and no data.
+pub(crate) fn is_system_path(path: &Path) -> bool {
+    SYSTEM_PATHS.iter().any(|it| path.starts_with(it)) && !path.starts_with(MEDIA_PATH)
+        || path.extension().is_some_and(|it| it == "sock")
 }
 
 /// Rewrites the mounts of one project.
 pub(crate) struct Mounts<'a> {
     reading: &'a Reading,
     project: &'a mut Project,
-    exclude: &'a [String],
-    replicate: &'a [String],
-    /// The entries of those two that have matched a mount.
+    settings: &'a Settings,
+    earlier: &'a Earlier,
+    /// The sources that entries such as `SERVICE:PATH` stand for. All services then get the same data.
+    named_by_target: BTreeMap<&'a String, PathBuf>,
+    /// The absolute paths that are replicated. None is below another.
+    replicated: Vec<PathBuf>,
+    /// The entries of `exclude` that have matched a mount.
     used: BTreeSet<&'a String>,
     /// The volumes that stay the engine's.
     kept: Json,
@@ -65,14 +64,16 @@ impl<'a> Mounts<'a> {
     pub(crate) fn new(
         reading: &'a Reading,
         project: &'a mut Project,
-        exclude: &'a [String],
-        replicate: &'a [String],
+        settings: &'a Settings,
+        earlier: &'a Earlier,
     ) -> Mounts<'a> {
         Mounts {
             reading,
             project,
-            exclude,
-            replicate,
+            settings,
+            earlier,
+            named_by_target: BTreeMap::new(),
+            replicated: Vec::new(),
             used: BTreeSet::new(),
             kept: json!({}),
             local: Vec::new(),
@@ -82,111 +83,159 @@ impl<'a> Mounts<'a> {
 
     pub(crate) fn rewrite(&mut self, model: &mut Json) -> Result<(), Error> {
         for (name, service) in entries_mut(model, "services") {
+            items_mut(service, "volumes").for_each(|mount| self.identify(name, mount));
+        }
+        self.choose_absolute_paths(model);
+
+        for (name, service) in entries_mut(model, "services") {
             let has_replicas = replicas(service) > 1;
             for mount in items_mut(service, "volumes") {
                 match (mount["type"].as_str(), mount.get("source").map(text)) {
                     (Some("bind"), Some(source)) => self.bind(name, mount, source.as_ref())?,
-                    (Some("volume"), Some(volume)) => self.named(name, mount, &volume)?,
+                    (Some("volume"), Some(volume)) => self.named(name, mount, &volume),
                     (Some("volume"), None) if !has_replicas => self.anonymous(name, mount),
                     _ => {}
                 }
             }
             self.note_machine_parts(name, service);
         }
-        self.exclude_image_volumes(model);
+        self.exclude_anonymous_volumes(model);
         model["volumes"] = self.kept.take();
+
         for kind in ["secrets", "configs"] {
             for (name, declared) in entries_mut(model, kind) {
                 self.secret_or_config(kind, name, declared)?;
             }
         }
         self.inherit_writability();
-        let unused = self.exclude.iter().chain(self.replicate).filter(|it| !self.used.contains(it));
+        let unused = self.settings.exclude.list().iter().filter(|it| !self.used.contains(it));
         self.notes.extend(unused.map(|it| format!("no service mounts `{it}`: check its spelling")));
         Ok(())
     }
 
-    /// Returns whether `list` has an entry for a mount. `source` is a volume's name or an absolute path.
-    fn is_listed(
-        &mut self,
-        list: &'a [String],
-        service: &str,
-        mount: &Json,
-        source: &Path,
-    ) -> bool {
-        let by_target = format!("{service}:{}", text(&mount["target"]));
-        let matches = |entry: &&String| {
-            entry.trim_end_matches('/') == by_target.trim_end_matches('/')
-                || Path::new(entry) == source
-                || normalized(&self.reading.directory.join(entry)) == source
-        };
-        let found: Vec<&String> = list.iter().filter(matches).collect();
-        self.used.extend(&found);
-        !found.is_empty()
-    }
-
-    fn leave(&mut self, what: &str, service: &str, mount: &Json, remedy: Option<String>) {
-        let target = text(&mount["target"]);
-        let what = format!("{what}, which `{service}` mounts at {target}");
-        self.local.push(Local::new(what, remedy));
-    }
-
-    fn named(&mut self, service: &str, mount: &mut Json, name: &str) -> Result<(), Error> {
-        let declared = &self.reading.model["volumes"][name];
-        let options = &declared["driver_opts"];
-        if text(&options["o"]).split(',').any(|it| it.ends_with("bind")) {
-            let device = normalized(&self.reading.directory.join(text(&options["device"])));
-            return self.bind(service, mount, &device);
+    /// Makes a mount name its data in one way, and finds the options that name it by its target.
+    fn identify(&mut self, service: &str, mount: &mut Json) {
+        let Some(source) = mount.get("source").map(text) else { return };
+        let options = &self.reading.model["volumes"][&source]["driver_opts"];
+        if mount["type"] == "bind" && self.beside(source.as_ref()).is_none() {
+            mount["x-nocopy"] = json!(true);
+        } else if mount["type"] == "volume"
+            && text(&options["o"]).split(',').any(|it| it.ends_with("bind"))
+        {
+            let device =
+                Path::new(&text(&options["device"])).join(text(&mount["volume"]["subpath"]));
+            let device = self.reading.checkout.absolute(device);
+            redirect(mount, &device.to_string_lossy());
+            let by_key = self.settings.exclude.list().iter().filter(|it| **it == source);
+            self.named_by_target.extend(by_key.map(|it| (it, device.clone())));
         }
+
+        let by_target = format!("{service}:{}", text(&mount["target"]));
+        let entries = self.settings.exclude.list().iter().chain(self.settings.replicate.list());
+        let entries =
+            entries.filter(|it| it.trim_end_matches('/') == by_target.trim_end_matches('/'));
+        self.named_by_target.extend(entries.map(|it| (it, text(&mount["source"]).into())));
+    }
+
+    /// Returns the entry of `list` that is closest to a source, which is a volume's key or an absolute path.
+    fn closest(&self, list: &'a [String], source: &Path) -> Option<(usize, &'a String)> {
+        let depth = |entry: &'a String| {
+            let absolute = self.reading.checkout.absolute(entry);
+            let path = self.named_by_target.get(entry).unwrap_or(&absolute);
+            let is_named = source.starts_with(path) || Path::new(entry) == source;
+            is_named.then(|| (path.components().count(), entry))
+        };
+        list.iter().filter_map(depth).max()
+    }
+
+    fn is_excluded(&mut self, source: &Path) -> bool {
+        let Some((depth, entry)) = self.closest(self.settings.exclude.list(), source) else {
+            return false;
+        };
+        self.used.insert(entry);
+        self.closest(self.settings.replicate.list(), source).is_none_or(|(it, _)| it <= depth)
+    }
+
+    /// What a service can write is replicated unless the user has said otherwise.
+    fn choose_absolute_paths(&mut self, model: &Json) {
+        let mut all = BTreeSet::new();
+        let mounts = services(model).flat_map(|(_, it)| items(&it["volumes"]));
+        for mount in mounts.filter(|it| it["type"] == "bind") {
+            let path = PathBuf::from(text(&mount["source"]));
+            let is_named = self.closest(self.settings.replicate.list(), &path).is_some();
+            let is_data = is_named || mount["read_only"] != true && !is_system_path(&path);
+            let is_possible = path.parent().is_some() && self.beside(&path).is_none();
+            if is_data && is_possible && !self.is_excluded(&path) {
+                all.insert(path);
+            }
+        }
+        for path in all {
+            if self.replicated.iter().all(|it| !path.starts_with(it)) {
+                self.replicated.push(path);
+            }
+        }
+    }
+
+    fn leave(&mut self, what: &str, service: &str, target: &str) {
+        self.local.push(Local::new(format!("{what}, which `{service}` mounts at {target}"), None));
+    }
+
+    fn named(&mut self, service: &str, mount: &mut Json, key: &str) {
+        let declared = &self.reading.model["volumes"][key];
+        let name = text(&declared["name"]);
         let driver = declared.get("driver").map(text).filter(|it| it != "local");
-        let kind = driver.or(options.get("type").map(text));
-        if self.is_listed(self.exclude, service, mount, name.as_ref()) || kind.is_some() {
+        let kind = driver.or(declared["driver_opts"].get("type").map(text));
+        let is_excluded = self.is_excluded(key.as_ref()) || self.is_excluded(name.as_ref());
+        if is_excluded || kind.is_some() {
             let mut declared = declared.clone();
             if declared["external"] != true {
                 take(&mut declared, "name");
             }
-            self.kept[name] = declared;
+            self.kept[key] = declared;
+            if is_excluded || kind.as_deref().is_some_and(|it| PORTABLE_TYPES.contains(&it)) {
+                self.project.chosen.insert(key.to_owned());
+            }
             let kind = kind.unwrap_or_else(|| "excluded".to_owned());
-            self.leave(&format!("the {kind} volume `{name}`"), service, mount, None);
-            return Ok(());
+            return self.leave(
+                &format!("the {kind} volume `{key}`"),
+                service,
+                &text(&mount["target"]),
+            );
         }
-        // As under Compose, a `name` of its own identifies the data, whatever its key.
-        let own = declared.get("name").map(text);
-        let own =
-            own.filter(|it| *it != format!("{}_{name}", self.reading.name()) && !it.contains('/'));
-        let place = own.map_or_else(|| format!("volumes/{name}"), |it| format!("named/{it}"));
-        let earlier =
-            self.project.places.insert(place.clone(), Place::Volume(Some(text(&declared["name"]))));
-        if declared["external"] == true && earlier.is_none() {
-            self.notes.push(format!(
-                "the external volume `{name}` becomes a replicated one of this stack; `--exclude {name}` \
-                 uses each machine's own"
-            ));
+
+        let place = self.place_of_volume(&name);
+        self.project.external.extend((declared["external"] == true).then(|| place.clone()));
+        self.project.places.insert(place.clone(), Place::Volume(Some(name)));
+        let below = text(&mount["volume"]["subpath"]);
+        redirect(mount, format!("./{place}/{}", below.trim_matches('/')).trim_end_matches('/'));
+    }
+
+    /// As under Compose, a volume's name on the engine identifies its data, whatever its key.
+    fn place_of_volume(&self, name: &str) -> String {
+        let named = format!("named/{name}");
+        let is_known = self.earlier.stack().is_some_and(|it| it.data.contains(&named));
+        match name.strip_prefix(&format!("{}_", self.reading.name())) {
+            Some(key) if !is_known => format!("volumes/{key}"),
+            _ => named,
         }
-        let below = mount["volume"].get("subpath").map(text);
-        redirect(
-            mount,
-            &below.map_or(place.clone(), |it| format!("{place}/{}", it.trim_matches('/'))),
-        );
-        Ok(())
     }
 
     fn anonymous(&mut self, service: &str, mount: &mut Json) {
-        if !self.is_listed(self.exclude, service, mount, "".as_ref()) {
-            let place = anonymous_place(service, &text(&mount["target"]));
-            redirect(mount, &place);
+        let target = text(&mount["target"]);
+        let own = format!("{service}:{}", target.trim_end_matches('/'));
+        if self.settings.exclude.list().iter().all(|it| it.trim_end_matches('/') != own) {
+            let place = anonymous_place(service, &target);
+            redirect(mount, &format!("./{place}"));
             self.project.places.insert(place, Place::Volume(None));
-        } else {
-            self.leave("an excluded anonymous volume", service, mount, None);
         }
     }
 
     /// Only a node knows the `VOLUME` paths of an image, so any path of a service is accepted.
-    fn exclude_image_volumes(&mut self, model: &Json) {
-        for entry in self.exclude {
+    fn exclude_anonymous_volumes(&mut self, model: &Json) {
+        for entry in self.settings.exclude.list() {
             let Some((service, target)) = entry.split_once(':') else { continue };
             if model["services"].get(service).is_some() && self.used.insert(entry) {
-                self.leave("an excluded volume", service, &json!({ "target": target }), None);
+                self.leave("an excluded volume", service, target);
                 self.project.excluded.insert((service.into(), target.trim_end_matches('/').into()));
             }
         }
@@ -194,46 +243,39 @@ impl<'a> Mounts<'a> {
 
     fn bind(&mut self, service: &str, mount: &mut Json, path: &Path) -> Result<(), Error> {
         let is_writable = mount["read_only"] != true;
-        let is_excluded = self.is_listed(self.exclude, service, mount, path);
-        let beside = self.beside(path);
-        match beside {
-            Some((place, shown)) if is_excluded => {
-                let name =
+        let is_excluded = self.is_excluded(path);
+        let target = text(&mount["target"]);
+        let top = self.replicated.iter().find(|it| path.starts_with(it)).filter(|_| !is_excluded);
+        match (self.beside(path), top) {
+            (Some((place, shown)), _) if is_excluded => {
+                let key =
                     format!("excluded-{:.12}", blake3::hash(place.as_bytes()).to_hex().as_str());
-                self.kept[&name] = json!({});
+                self.kept[&key] = json!({});
                 mount["type"] = json!("volume");
-                mount["source"] = json!(name);
+                mount["source"] = json!(key);
                 take(mount, "bind");
-                self.leave(&format!("the excluded directory `{shown}`"), service, mount, None);
+                self.project.chosen.insert(key);
+                self.leave(&format!("the excluded directory `{shown}`"), service, &target);
             }
-            Some((place, _)) if is_dotenv(path) && !is_writable => {
-                redirect(
-                    mount,
-                    &self.seal_file(&format!("file-{}", place.replace('/', "-")), path)?,
-                );
+            (Some((place, _)), _) if !is_writable && self.is_dotenv(&place, path) => {
+                let place = self.seal_file(&sealed::dotenv_name(&place), path)?;
+                redirect(mount, &format!("./{place}"));
             }
-            Some((place, shown)) => {
-                redirect(mount, &place);
+            (Some((place, shown)), _) => {
+                redirect(mount, &format!("./{place}"));
                 self.add_beside(place, shown, is_writable);
             }
-            None if self.is_listed(self.replicate, service, mount, path) => {
-                let path = path.to_string_lossy();
-                let place = format!("host{}", path.trim_end_matches('/'));
-                redirect(mount, &place);
-                self.project.places.insert(place, Place::Host(path.into_owned()));
+            (None, Some(top)) => {
+                let plain = |it: &Path| it.components().collect::<PathBuf>().display().to_string();
+                redirect(mount, &format!("./host{}", plain(path)));
+                self.project.places.insert(format!("host{}", plain(top)), Place::Host(plain(top)));
             }
-            None if !is_writable && TIME_ZONE_FILES.iter().any(|it| path == Path::new(it)) => {}
-            None => {
-                let is_system = SYSTEM_PATHS.iter().any(|it| path.starts_with(it))
-                    || path.parent().is_none()
-                    || path.extension().is_some_and(|it| it == "sock");
-                let path = path.display();
-                let remedy = (is_writable && !is_system && !is_excluded).then(|| {
-                    format!(
-                        "deploy with `--replicate {path}`, or with `--exclude {path}` if every node has it"
-                    )
-                });
-                self.leave(&format!("the machine's {path}"), service, mount, remedy);
+            (None, None) => {
+                take(mount, "x-nocopy");
+                self.project.chosen.extend(is_excluded.then(|| path.display().to_string()));
+                if is_writable || TIME_ZONE_FILES.iter().all(|it| path != Path::new(it)) {
+                    self.leave(&format!("the machine's {}", path.display()), service, &target);
+                }
             }
         }
         Ok(())
@@ -241,22 +283,15 @@ impl<'a> Mounts<'a> {
 
     /// Returns the place of a path that belongs to the project, and that path relative to the Compose file.
     fn beside(&self, path: &Path) -> Option<(String, String)> {
-        let directory = &self.reading.directory;
-        let levels = if self.reading.relative.contains(path) { usize::MAX } else { 1 };
-        let mut ancestors = directory.ancestors().take(levels).enumerate();
-        let (up, below) = ancestors.find_map(|(up, it)| Some((up, path.strip_prefix(it).ok()?)))?;
-        let top = if up == 0 { "project".to_owned() } else { format!("parent-{up}") };
-        let start = if up == 0 { "./".to_owned() } else { "../".repeat(up) };
-        let below = below.to_string_lossy();
-        let place = format!("{top}/{below}").trim_end_matches('/').to_owned();
-        Some((place, start + &below))
+        let levels = if self.reading.relative.contains(path) { usize::MAX } else { 0 };
+        self.reading.checkout.place(path, levels)
     }
 
     fn add_beside(&mut self, place: String, path: String, is_writable: bool) {
         let known = self.project.places.get(&place);
         let is_writable =
             is_writable || matches!(known, Some(Place::Beside { is_writable: true, .. }));
-        self.project.places.insert(place, Place::Beside { path, is_writable, shipped: None });
+        self.project.places.insert(place, Place::Beside { path, is_writable });
     }
 
     /// A service can write to a read-only mount's source through a directory above it.
@@ -270,54 +305,6 @@ impl<'a> Mounts<'a> {
                 *is_writable = writable.iter().any(|it| Path::new(place).starts_with(it));
             }
         }
-    }
-
-    fn secret_or_config(
-        &mut self,
-        kind: &str,
-        name: &str,
-        declared: &mut Json,
-    ) -> Result<(), Error> {
-        if declared["external"] == true {
-            return Ok(());
-        }
-        take(declared, "name");
-        let own = format!("{kind}-{name}");
-        let file = declared.get("file").map(|it| PathBuf::from(text(it)));
-        let place = match (take(declared, "environment"), file) {
-            (Some(variable), _) => {
-                take(declared, "content");
-                let value = self.reading.variables.get(&text(&variable)).cloned();
-                self.seal(&own, value.unwrap_or_default().as_bytes())
-            }
-            (None, Some(path)) => match self.beside(&path).filter(|_| kind == "configs") {
-                Some((place, shown)) => {
-                    path.metadata().map_err(failed("read", &path))?;
-                    self.add_beside(place.clone(), shown, false);
-                    place
-                }
-                None => self.seal_file(&own, &path)?,
-            },
-            (None, None) => return Ok(()),
-        };
-        declared["file"] = literal(&format!("./{place}"));
-        Ok(())
-    }
-
-    fn seal_file(&mut self, name: &str, path: &Path) -> Result<String, Error> {
-        if path.metadata().map_err(failed("read", path))?.len() > MAX_SEALED_BYTES {
-            return Err(Error::Setting(format!(
-                "{} has more than {MAX_SEALED_BYTES} bytes, which is too much for a secret: mount it",
-                path.display()
-            )));
-        }
-        Ok(self.seal(name, &fs::read(path).map_err(failed("read", path))?))
-    }
-
-    fn seal(&mut self, name: &str, contents: &[u8]) -> String {
-        let place = format!("{SEALED}{name}");
-        self.project.sealed.insert(place.clone(), BASE64_STANDARD.encode(contents));
-        place
     }
 
     fn note_machine_parts(&mut self, name: &str, service: &Json) {
@@ -336,36 +323,16 @@ impl<'a> Mounts<'a> {
         }
         let all = all.into_iter().map(|it| format!("{it}, which `{name}` uses"));
         self.local.extend(all.map(|it| Local::new(it, None)));
-        if replicas(service) > 1 {
-            let what = format!("any anonymous volumes of `{name}`, which has several containers");
-            self.local.push(Local::new(what, None));
-        }
     }
 }
 
-/// Makes a mount a bind mount of a place.
-fn redirect(mount: &mut Json, place: &str) {
+/// Makes a mount a bind mount of `source`.
+fn redirect(mount: &mut Json, source: &str) {
     if take(mount, "volume").is_some_and(|options| options["nocopy"] == true) {
         mount["x-nocopy"] = json!(true);
     }
     mount["type"] = json!("bind");
-    mount["source"] = literal(&format!("./{place}"));
+    mount["source"] = literal(source);
     // If the volume is not mounted, the container must not start on an empty directory.
     mount["bind"]["create_host_path"] = json!(false);
-}
-
-fn is_dotenv(path: &Path) -> bool {
-    path.is_file() && path.file_name().is_some_and(|it| it.as_encoded_bytes().ends_with(b".env"))
-}
-
-/// Resolves `.` and `..` without the file system, as Compose does.
-pub(crate) fn normalized(path: &Path) -> PathBuf {
-    let mut result = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::ParentDir => drop(result.pop()),
-            part => result.push(part),
-        }
-    }
-    result
 }

@@ -5,24 +5,21 @@
 //! repository gives the same project.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use quorate_apps::stack::delivery::Permissions;
 use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
-use crate::error::Error;
 use crate::model::{dependencies, entries, items, services, text};
+use crate::rules::Rules;
+use crate::templates::Templates;
 
 /// The directory in the volume that no service mounts.
 pub const OWN_DIRECTORY: &str = ".quorate";
 /// The beginning of the places of confidential files, which are not in the volume.
 pub(crate) const SEALED: &str = "secrets/";
-/// The version of the encoding, which is its first byte.
-const FORMAT: u8 = 1;
-/// Maximum size of a decoded project, in bytes.
-const MAX_DECODED_BYTES: usize = 16 << 20;
 /// A variable with one of these in its name is probably confidential.
 const CONFIDENTIAL_PARTS: [&str; 7] =
     ["PASS", "SECRET", "TOKEN", "KEY", "SALT", "_PW", "CREDENTIAL"];
@@ -40,12 +37,21 @@ pub struct Project {
     pub(crate) excluded: BTreeSet<(String, String)>,
     /// The positions in each service's `ports` that are not published, because the ingress serves them.
     pub(crate) withheld: BTreeMap<String, BTreeSet<usize>>,
-    /// The shipped files that only their owner or group may read, by their paths in the volume.
+    /// The owners and modes of its confidential files, by place. Any other can be read by all.
     #[serde(default)]
-    pub private: BTreeMap<PathBuf, Permissions>,
-    /// The writable places in which the shipped files replace those that a service has written.
+    pub(crate) sealed_permissions: BTreeMap<String, Permissions>,
+    /// The names of the volumes and paths that the user has chosen not to replicate.
     #[serde(default)]
-    pub overwritten: BTreeSet<String>,
+    pub(crate) chosen: BTreeSet<String>,
+    /// The places of the external volumes.
+    #[serde(default)]
+    pub(crate) external: BTreeSet<String>,
+    /// How its files are merged into the volume.
+    #[serde(default)]
+    pub rules: Rules,
+    /// Its variables, and where they are used.
+    #[serde(default)]
+    pub templates: Templates,
     /// Whether its writable places begin as a copy of a running project's, and not with the shipped files.
     #[serde(default)]
     pub is_taken_over: bool,
@@ -64,7 +70,7 @@ impl std::fmt::Debug for Project {
 pub enum Place {
     /// A volume, which an image fills. If it has a name, this is the one under plain Compose.
     Volume(Option<String>),
-    /// A path of the machine, whose contents it begins with.
+    /// An absolute path.
     Host(String),
     /// A path relative to the Compose file.
     Beside {
@@ -72,29 +78,7 @@ pub enum Place {
         path: String,
         /// Whether a service can write to it.
         is_writable: bool,
-        /// Set if the stack's artifact has its contents.
-        shipped: Option<Permissions>,
     },
-}
-
-/// What an artifact does not record of a file or directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Permissions {
-    /// Its user and group.
-    pub owner: (u32, u32),
-    /// Its mode.
-    pub mode: u32,
-}
-
-impl Permissions {
-    /// Returns those of a file.
-    #[must_use]
-    pub fn of(metadata: &std::fs::Metadata) -> Permissions {
-        use std::os::unix::fs::MetadataExt;
-
-        Permissions { owner: (metadata.uid(), metadata.gid()), mode: metadata.mode() & 0o777 }
-    }
 }
 
 /// One use of a [`Place`].
@@ -140,42 +124,16 @@ pub(crate) fn place_of(source: &Json) -> Option<String> {
 }
 
 impl Project {
-    /// Returns the value of the project's secret.
-    ///
-    /// # Errors
-    ///
-    /// Fails if that has more than `max_bytes`.
-    pub fn encode(&self, max_bytes: usize) -> Result<Vec<u8>, Error> {
-        let plain = serde_json::to_vec(self).expect("a project has only JSON's types");
-        let encoded = [vec![FORMAT], lz4_flex::block::compress_prepend_size(&plain)].concat();
-        let fits = encoded.len() <= max_bytes && plain.len() <= MAX_DECODED_BYTES;
-        fits.then_some(encoded).ok_or(Error::TooLarge(max_bytes))
-    }
-
-    /// Reads what [`encode`](Self::encode) returns.
-    ///
-    /// # Errors
-    ///
-    /// Fails for anything else.
-    pub fn decode(encoded: &[u8]) -> Result<Project, Error> {
-        let decode = || {
-            let (length, packed) =
-                lz4_flex::block::uncompressed_size(encoded.strip_prefix(&[FORMAT])?).ok()?;
-            let plain = lz4_flex::block::decompress(packed, length.min(MAX_DECODED_BYTES)).ok()?;
-            let project: Project = serde_json::from_slice(&plain).ok()?;
-            let is_inside =
-                |place: &String| place.split('/').all(|it| !["", ".", ".."].contains(&it));
-            let sources: Vec<String> = project.mounts().into_iter().map(|it| it.source).collect();
-            let mut places = project.places.keys().chain(project.sealed.keys()).chain(&sources);
-            places.all(is_inside).then_some(project)
-        };
-        decode().ok_or(Error::Unreadable)
-    }
-
     /// Returns the project's name under plain Compose.
     #[must_use]
     pub fn name(&self) -> String {
         text(&self.model["name"])
+    }
+
+    /// Returns what identifies the directory from which it was deployed.
+    #[must_use]
+    pub fn checkout(&self) -> &str {
+        &self.rules.checkout
     }
 
     /// Returns the `user` of a service, if it has one.
@@ -196,6 +154,17 @@ impl Project {
         self.sealed.iter().filter_map(|(place, contents)| {
             Some((place.strip_prefix(SEALED)?, BASE64_STANDARD.decode(contents).ok()?))
         })
+    }
+
+    /// Returns the owner and the mode of a confidential file, unless all may read it, and the services that use it.
+    #[must_use]
+    pub fn sealed_permissions(&self, name: &str) -> Option<(Permissions, Vec<&str>)> {
+        let place = format!("{SEALED}{name}");
+        let uses = |service: &&String| {
+            self.input_files(service).any(|(source, _)| place_of(source).as_ref() == Some(&place))
+        };
+        let users = services(&self.model).map(|(name, _)| name).filter(uses).map(String::as_str);
+        Some((*self.sealed_permissions.get(&place)?, users.collect()))
     }
 
     /// Returns the values that a message must not quote.
@@ -231,20 +200,26 @@ impl Project {
 
     /// Returns a hash of a service's secrets and configs, whose contents Compose does not compare.
     pub(crate) fn inputs(&self, name: &str) -> String {
-        let service = &self.model["services"][name];
         let mut hasher = blake3::Hasher::new();
-        let mut sources: Vec<&Json> = items(&service["volumes"]).map(|it| &it["source"]).collect();
-        for kind in ["secrets", "configs"] {
-            for used in items(&service[kind]) {
-                let declared = &self.model[kind][text(&used["source"])];
-                hasher.update(declared.to_string().as_bytes());
-                sources.push(&declared["file"]);
-            }
+        for declared in self.input_files(name).filter_map(|(_, declared)| declared) {
+            hasher.update(declared.to_string().as_bytes());
         }
-        for contents in sources.into_iter().filter_map(|it| self.sealed.get(&place_of(it)?)) {
-            hasher.update(contents.as_bytes());
+        for place in self.input_files(name).filter_map(|(source, _)| place_of(source)) {
+            hasher.update(self.sealed.get(&place).map_or("", String::as_str).as_bytes());
+            let permissions = self.sealed_permissions.get(&place);
+            hasher.update(permissions.map_or_default(|it| json!(it).to_string()).as_bytes());
         }
         hasher.finalize().to_hex()[..16].to_owned()
+    }
+
+    /// Returns the sources of a service's mounts, and those of its secrets and configs with their declarations.
+    fn input_files(&self, name: &str) -> impl Iterator<Item = (&Json, Option<&Json>)> {
+        let service = &self.model["services"][name];
+        let declared = ["secrets", "configs"].into_iter().flat_map(move |kind| {
+            items(&service[kind]).map(move |used| &self.model[kind][text(&used["source"])])
+        });
+        let mounted = items(&service["volumes"]).map(|it| (&it["source"], None));
+        mounted.chain(declared.map(|it| (&it["file"], Some(it))))
     }
 
     /// Returns the chosen services and those that must be replaced with them, in the order in which to stop them.

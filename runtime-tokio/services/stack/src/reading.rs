@@ -1,186 +1,192 @@
 //! Has Compose read a project on the user's machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::env;
+use std::path::PathBuf;
 use std::process::Command;
 
+use quorate_apps::stack::plan::Variable;
 use serde_json::{Value as Json, json};
 
-use crate::compose::{Compose, run};
-use crate::error::{Error, failed};
+use crate::checkout::Checkout;
+use crate::compose::Compose;
+use crate::dockerfile::{SERVICE, USUAL_PORT};
+use crate::earlier::Earlier;
+use crate::error::Error;
+use crate::files::{Files, config};
 use crate::model::{built_image, entries, entries_mut, items, services, text};
-
-/// The files that Compose looks for in a directory, in its order.
-pub const USUAL_NAMES: [&str; 4] =
-    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-
-/// The files of a project.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Files {
-    /// The project's directory, as an absolute path without links.
-    pub directory: PathBuf,
-    /// The Compose files. Without any, Compose finds them in the directory.
-    pub files: Vec<PathBuf>,
-    /// The files with the variables. Without any, that is `.env`.
-    pub env_files: Vec<PathBuf>,
-    /// The active profiles.
-    pub profiles: Vec<String>,
-}
+use crate::settings::{Options, wrong};
+use crate::templates::{Templates, as_map, names_in};
+use crate::variables::Merge;
 
 /// A project as Compose has read it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Reading {
     pub(crate) model: Json,
-    pub(crate) directory: PathBuf,
+    pub(crate) checkout: Checkout,
+    /// The names of the Compose files.
+    pub(crate) files: Vec<String>,
     /// The sources of mounts that the file gives as relative paths.
     pub(crate) relative: BTreeSet<PathBuf>,
-    /// The values of the variables from which secrets and configs are made.
-    pub(crate) variables: BTreeMap<String, String>,
-    /// The variables that the file uses, and that have no value.
-    pub(crate) unset: BTreeSet<String>,
+    pub(crate) templates: Templates,
+    /// The variables that the files use.
+    pub(crate) variables: BTreeMap<String, Variable>,
 }
 
 impl Files {
-    /// `paths` are Compose files, of which later ones override earlier ones, or one directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if one does not exist.
-    pub fn new(paths: &[PathBuf]) -> Result<Files, Error> {
-        let first = paths.first().map_or(Path::new("."), PathBuf::as_path);
-        let mut files = Vec::new();
-        for path in paths.iter().filter(|it| !it.is_dir()) {
-            path.metadata().map_err(failed("read", path))?;
-            files.push(std::path::absolute(path).map_err(failed("find", path))?);
-        }
-        let directory = files.first().and_then(|it| it.parent()).unwrap_or(first);
-        let directory = directory.canonicalize().map_err(failed("find", directory))?;
-        if let Some(first) = files.first_mut() {
-            *first = directory.join(first.file_name().unwrap_or_default());
-        }
-        Ok(Files { directory, files, env_files: Vec::new(), profiles: Vec::new() })
-    }
-
-    fn with_variables(&self, compose: &Compose) -> Command {
-        let mut command = compose.command();
-        // Compose takes the directory from `PWD`, and files use that variable too.
-        command.current_dir(&self.directory).env("PWD", &self.directory);
-        // A Dockerfile's variables are for its container alone.
-        let none = [PathBuf::from("/dev/null")];
-        for file in if self.dockerfile().is_some() { &none } else { &self.env_files[..] } {
-            command.arg("--env-file").arg(file);
-        }
-        command
-    }
-
     /// Returns a command that builds the images of the file on its standard input. See [`Reading::for_build`].
     #[must_use]
-    pub fn build_command(&self, compose: &Compose) -> Command {
-        let mut command = self.with_variables(compose);
+    pub fn build_command(&self, compose: &Compose, reading: &Reading) -> Command {
+        // They are for the build's secrets, and must not redirect the engine's client.
+        let mut values = reading.templates.values();
+        values.retain(|name, _| env::var_os(name).is_none() && !name.starts_with("DOCKER_"));
+        let mut command = self.bare_command(compose, &values);
         command.args(self.profiles.iter().map(|it| format!("--profile={it}")));
         command.args(["--file", "-", "build"]);
         command
     }
 
-    /// Returns a command for this project, without its subcommand. It must be given the [`input`](Self::input).
-    fn command(&self, compose: &Compose) -> Command {
-        let mut command = self.with_variables(compose);
-        let input = [PathBuf::from("-")];
-        for file in if self.dockerfile().is_some() { &input } else { &self.files[..] } {
-            command.arg("--file").arg(file);
-        }
+    /// Runs `config` for the project.
+    fn config(
+        &self,
+        compose: &Compose,
+        merge: &Merge<'_>,
+        more: &[&str],
+    ) -> Result<(Json, BTreeSet<String>), Error> {
+        let values = merge.templates.values();
+        let mut command = self.bare_command(compose, &values);
+        command.args(self.name.iter().flat_map(|it| ["--project-name", it]));
         command.args(self.profiles.iter().map(|it| format!("--profile={it}")));
-        command
+
+        let mut input = self.input();
+        if input.is_empty() {
+            let files = self.compose_files(&values)?;
+            command.args(files.iter().flat_map(|it| ["--file".as_ref(), it.as_os_str()]));
+        }
+        if !merge.lacking.is_empty() {
+            let reset =
+                merge.lacking.iter().map(|it| format!("{}: {{env_file: !reset []}}", json!(it)));
+            input = format!("services: {{{}}}", reset.collect::<Vec<_>>().join(", ")).into_bytes();
+        }
+        command.args((!input.is_empty()).then_some("--file=-"));
+        config(command, more, &input)
     }
 
-    /// Reads the project.
+    /// Reads the project, with the variables of `earlier` for those that this checkout lacks or has not changed.
+    /// `given` are the command's options.
     ///
     /// # Errors
     ///
-    /// Fails with Compose's message if it is invalid.
-    pub fn read(&self, compose: &Compose) -> Result<Reading, Error> {
-        let (model, warnings) = config(self.command(compose), &[], &self.input()?)?;
-        let unset = warnings.iter().filter_map(|it| {
-            it.strip_prefix("The \"")?.split_once("\" variable is not set").map(|(name, _)| name)
-        });
-        let mut reading = Reading::new(model, self.directory.clone());
-        reading.unset = unset.map(str::to_owned).collect();
-        reading.relative = self.relative_sources(compose, &reading.model)?;
-        reading.variables = self.variables(compose, &reading.model)?;
-        self.check_commands(compose, &reading.model)?;
-        Ok(reading)
-    }
+    /// Fails with Compose's message if it is invalid, or with a question.
+    pub fn read(
+        &self,
+        compose: &Compose,
+        earlier: &Earlier,
+        given: &Options,
+    ) -> Result<Reading, Error> {
+        let stored = earlier.project.as_ref().map(|it| &it.templates);
+        let mut merge = Merge::new(self, compose, given, stored)?;
+        let files = self.compose_files(&merge.templates.values())?;
 
-    /// The commands become part of the definition, which is no secret, so no variable's value may be in them.
-    fn check_commands(&self, compose: &Compose, model: &Json) -> Result<(), Error> {
-        let commands = |model: &Json| {
-            let settings = &model["x-quorate"];
-            let jobs = entries(&settings["jobs"]).map(|(_, job)| job["run"].to_string());
-            jobs.chain([settings["release"].to_string()]).collect::<String>()
-        };
-        if commands(model) == "null" {
-            return Ok(());
+        let (mut written, _) = self.config(compose, &merge, &["--no-interpolate"])?;
+        check_commands(&written)?;
+        merge.take_from_environment(used_names(&written).iter().map(String::as_str));
+        merge.merge_env_files(&written)?;
+
+        let (model, unset) = self.config(compose, &merge, &[])?;
+        let mut reading = Reading::new(model, self.checkout.clone());
+        reading.files = files.iter().map(|it| self.checkout.name_of(it)).collect();
+        reading.relative = self.relative_sources(compose, &merge, &reading.model)?;
+        if reading.mounts_from_home() {
+            merge.take_from_environment(["HOME"]);
         }
-        let (written, _) = config(self.command(compose), &["--no-interpolate"], b"")?;
-        let written = commands(&written).replace("$$", "");
-        let is_variable =
-            |rest: &str| rest.starts_with(|it: char| it == '{' || it == '_' || it.is_alphabetic());
-        if written.split('$').skip(1).any(is_variable) {
-            return Err(crate::settings::wrong(
-                "a command has a variable, whose value everyone could read in the definition: put it in the \
-                 service's `environment`, and write `$$NAME` for the container's shell",
-            ));
+
+        // What no active service uses needs no value.
+        let is_active = |name: &String| reading.model["services"].get(name).is_some();
+        written["services"]
+            .as_object_mut()
+            .into_iter()
+            .for_each(|all| all.retain(|it, _| is_active(it)));
+        written
+            .as_object_mut()
+            .into_iter()
+            .for_each(|all| all.retain(|it, _| !it.starts_with("x-") || it == "x-quorate"));
+        let values = merge.templates.values();
+        for name in used_names(&written).into_iter().chain(merge.unset.clone()) {
+            let state = match values.contains_key(&name) {
+                true => Variable::Set,
+                false if unset.contains(&name) || merge.unset.contains(&name) => Variable::Empty,
+                false => Variable::Default,
+            };
+            reading.variables.insert(name, state);
         }
-        Ok(())
+
+        reading.templates = merge.finish();
+        reading.templates.capture(written, &reading.model);
+        reading.templates.apply(&mut reading.model)?;
+        Ok(reading)
     }
 
     /// Tells `../data` from `/srv/data`, which look alike once Compose has resolved them.
     fn relative_sources(
         &self,
         compose: &Compose,
+        merge: &Merge<'_>,
         model: &Json,
     ) -> Result<BTreeSet<PathBuf>, Error> {
         let mut outside = binds(model);
-        outside.retain(|_, source| !source.starts_with(&self.directory));
+        outside.retain(|_, source| !source.starts_with(&self.checkout.directory));
         if outside.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let (written, _) = config(self.command(compose), &["--no-path-resolution"], b"")?;
+        let (written, _) = self.config(compose, merge, &["--no-path-resolution"])?;
         let written = binds(&written);
         let is_relative = |it: &PathBuf| it.is_relative() && !it.starts_with("~");
         outside.retain(|mount, _| written.get(mount).is_some_and(is_relative));
         Ok(outside.into_values().collect())
     }
+}
 
-    /// Has Compose substitute the variables in a file of their own, so that `.env` needs no second reader.
-    fn variables(
-        &self,
-        compose: &Compose,
-        model: &Json,
-    ) -> Result<BTreeMap<String, String>, Error> {
-        let sources = entries(&model["secrets"]).chain(entries(&model["configs"]));
-        let names = sources.filter_map(|(_, it)| it["environment"].as_str());
-        let wanted: BTreeMap<&str, String> = names
-            .map(|name| (name, format!("${{{name}?a secret or a config needs it}}")))
-            .collect();
-        if wanted.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let file = json!({ "name": "a", "services": { "a": { "image": "a", "labels": wanted } } });
-        let mut command = self.with_variables(compose);
-        command.args(["--file", "-"]);
-        let (model, _) = config(command, &[], file.to_string().as_bytes())?;
-        let values = entries(&model["services"]["a"]["labels"]);
-        Ok(values.map(|(name, value)| (name.clone(), text(value))).collect())
+/// The commands become part of the definition, which is no secret, so no variable's value may be in them.
+fn check_commands(written: &Json) -> Result<(), Error> {
+    let settings = &written["x-quorate"];
+    let mut commands =
+        entries(&settings["jobs"]).map(|(_, job)| &job["run"]).chain([&settings["release"]]);
+    if commands.all(|it| names_in(it).is_empty()) {
+        return Ok(());
     }
+    Err(wrong(
+        "a command has a variable, whose value everyone could read in the definition: put it in the \
+         service's `environment`, and write `$$NAME` for the container's shell",
+    ))
+}
+
+/// Returns the variables that a project takes values from.
+fn used_names(written: &Json) -> BTreeSet<String> {
+    let mut all = names_in(written);
+    for (_, service) in services(written) {
+        for setting in [&service["environment"], &service["build"]["args"]] {
+            all.extend(
+                as_map(setting).into_iter().filter(|(_, it)| it.is_null()).map(|(name, _)| name),
+            );
+        }
+    }
+    let sources = entries(&written["secrets"]).chain(entries(&written["configs"]));
+    all.extend(sources.filter_map(|(_, it)| it["environment"].as_str()).map(str::to_owned));
+    all
 }
 
 impl Reading {
-    pub(crate) fn new(model: Json, directory: PathBuf) -> Reading {
-        let relative = BTreeSet::new();
-        Reading { model, directory, relative, variables: BTreeMap::new(), unset: BTreeSet::new() }
+    pub(crate) fn new(model: Json, checkout: Checkout) -> Reading {
+        Reading {
+            model,
+            checkout,
+            files: Vec::new(),
+            relative: BTreeSet::new(),
+            templates: Templates::default(),
+            variables: BTreeMap::new(),
+        }
     }
 
     /// Returns the name that Compose gives the project.
@@ -193,6 +199,31 @@ impl Reading {
     #[must_use]
     pub fn names_host(&self) -> bool {
         !self.model["x-quorate"]["host"].is_null()
+    }
+
+    /// Returns the name of a Dockerfile's image.
+    #[must_use]
+    pub fn only_image(&self) -> String {
+        built_image(&self.name(), SERVICE)
+    }
+
+    /// Gives a Dockerfile's service the ports of its image, which only the build reveals.
+    pub fn expose(&mut self, ports: &[u16]) {
+        let ports = if ports.is_empty() { &[USUAL_PORT] } else { ports };
+        self.model["services"][SERVICE]["expose"] = ports.iter().map(u16::to_string).collect();
+    }
+
+    /// Returns whether a file is one of those with the variables.
+    pub(crate) fn has_variables_in(&self, file: &str) -> bool {
+        self.templates.variables.files.contains_key(&self.checkout.name_of(file))
+    }
+
+    /// Returns whether a mount such as `~/data` would be another one for another user.
+    fn mounts_from_home(&self) -> bool {
+        let is_beside =
+            |it: &PathBuf| it.starts_with(&self.checkout.directory) || self.relative.contains(it);
+        let is_in_home = |it: &PathBuf| env::home_dir().is_some_and(|home| it.starts_with(home));
+        binds(&self.model).values().any(|it| is_in_home(it) && !is_beside(it))
     }
 
     /// Returns a Compose file that builds the project's images, and the tag that each of them gets in addition to
@@ -213,14 +244,6 @@ impl Reading {
         }
         (model.to_string().into_bytes(), tags)
     }
-}
-
-fn config(mut command: Command, more: &[&str], input: &[u8]) -> Result<(Json, Vec<String>), Error> {
-    command.args(["config", "--format", "json"]).args(more);
-    let printed = run(command, input)?;
-    let model = serde_json::from_slice(&printed.output)
-        .map_err(|error| Error::Refused(format!("its output is not JSON: {error}")))?;
-    Ok((model, printed.warnings))
 }
 
 /// Returns the source of each bind mount, by its service and target.

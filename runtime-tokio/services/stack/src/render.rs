@@ -208,7 +208,7 @@ fn locate(source: &mut Json, site: &Site<'_>) {
 }
 
 /// Returns the paths at which a service has a mount, also through `volumes_from`.
-fn targets(model: &Json, name: &str) -> BTreeSet<String> {
+pub(crate) fn targets(model: &Json, name: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut visited = BTreeSet::new();
     let mut left = vec![name.to_owned()];

@@ -1,7 +1,8 @@
 //! Quorate's own settings for a project: the options of `quorate deploy`, and `x-quorate` in the file.
 //!
 //! An option overrides the file. Where neither has a setting, the last deploy's option continues to apply,
-//! so that a plain `quorate deploy` does not take the site's name away.
+//! so that a plain `quorate deploy` does not take the site's name away. The lists of paths answer questions, so
+//! they add up.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +41,14 @@ const OF_HTTP: [&str; 10] = [
     "strip_path",
 ];
 
+/// The lists of paths, each with the one that says the opposite.
+const ANSWERS: [(&str, &str); 4] = [
+    ("exclude", "replicate"),
+    ("replicate", "exclude"),
+    ("overwrite", "keep"),
+    ("keep", "overwrite"),
+];
+
 /// The values of the options that are also keys of `x-quorate`, by name.
 pub type Options = BTreeMap<String, Vec<String>>;
 
@@ -53,6 +62,7 @@ pub(crate) struct Settings {
     pub(crate) exclude: Words,
     pub(crate) replicate: Words,
     pub(crate) overwrite: Words,
+    pub(crate) keep: Words,
     pub(crate) release: Option<Command>,
     pub(crate) jobs: BTreeMap<String, Job>,
     pub(crate) tcp: Vec<Tcp>,
@@ -127,15 +137,16 @@ impl Settings {
             Some(Json::Object(all)) => all,
             Some(_) => return Err(wrong("expected a mapping, as in `{host: shop.example.com}`")),
         };
-        let mut options = earlier.clone();
-        options.retain(|key, _| !all.contains_key(key));
-        options.extend(given.clone());
-        // An empty value withdraws an option.
-        options.values_mut().for_each(|values| values.retain(|it| !it.is_empty()));
-        options.retain(|_, values| !values.is_empty());
+        let options = remember(&all, given, earlier);
         for (key, values) in &options {
             let value = match key.as_str() {
-                "host" | "exclude" | "replicate" | "overwrite" => json!(values),
+                "host" => json!(values),
+                key if is_answer(key) => {
+                    let of_file = all
+                        .get(key)
+                        .map_or_default(|it| it.as_array().cloned().unwrap_or(vec![it.clone()]));
+                    of_file.into_iter().chain(values.iter().map(|it| json!(it))).collect()
+                }
                 "web" | "release" => json!(values.last()),
                 _ => continue,
             };
@@ -146,7 +157,7 @@ impl Settings {
         if let Some(key) = settings.others.keys().find(|key| !is_known(key)) {
             return Err(wrong(format!(
                 "unknown key `{key}`; expected one of `host`, `web`, `ready`, `exclude`, `replicate`, \
-                 `overwrite`, `release`, `jobs`, `tcp`, `volume`, `{}`, `{}`",
+                 `overwrite`, `keep`, `release`, `jobs`, `tcp`, `volume`, `{}`, `{}`",
                 OF_HTTP.join("`, `"),
                 OF_DEFINITION.join("`, `")
             )));
@@ -174,6 +185,36 @@ impl Settings {
         let selected = self.others.iter().filter(|(key, _)| keys.contains(&key.as_str()));
         selected.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
+}
+
+fn is_answer(key: &str) -> bool {
+    ANSWERS.iter().any(|(it, _)| *it == key)
+}
+
+/// Returns the options that apply. `file` is `x-quorate`.
+fn remember(file: &Map<String, Json>, given: &Options, earlier: &Options) -> Options {
+    let mut options = earlier.clone();
+    // 0.3.0 has kept these here, which are no options.
+    options.retain(|key, _| !["single_copy", "unset"].contains(&key.as_str()));
+    options.retain(|key, _| is_answer(key) || !file.contains_key(key));
+
+    let plain = |path: &String| path.trim_start_matches("./").trim_end_matches('/').to_owned();
+    for (key, values) in given {
+        let is_given = |it: &String| values.iter().any(|given| plain(given) == plain(it));
+        let opposite = ANSWERS.iter().find(|(it, _)| it == key).map(|(_, it)| *it);
+        if let Some(others) = opposite.and_then(|it| options.get_mut(it)) {
+            others.retain(|it| !is_given(it));
+        }
+
+        // An empty value withdraws the earlier ones.
+        let own = options.entry(key.clone()).or_default();
+        own.retain(|_| is_answer(key) && values.iter().all(|it| !it.is_empty()));
+        let new: Vec<String> =
+            values.iter().filter(|it| !it.is_empty() && !own.contains(it)).cloned().collect();
+        own.extend(new);
+    }
+    options.retain(|_, values| !values.is_empty());
+    options
 }
 
 pub(crate) fn wrong(why: impl std::fmt::Display) -> Error {

@@ -1,14 +1,15 @@
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
 
-use quorate_apps::stack::Stack;
+use quorate_apps::definition::Definition;
+use quorate_apps::stack::plan::{Kind, Storage, Topic};
 use serde_json::{Value as Json, json};
 
-use crate::delivery::{self, Outcome};
 use crate::{
-    Draft, Error, Image, OWN_DIRECTORY, Options, Permissions, Place, Project, Reading, Site,
+    Checkout, Draft, Earlier, Error, Image, ImageVolumes, Options, Project, Reading, Site,
 };
+
+mod files;
+mod variables;
 
 fn options(all: &[(&str, &str)]) -> Options {
     all.iter().map(|(key, value)| ((*key).to_owned(), vec![(*value).to_owned()])).collect()
@@ -18,15 +19,12 @@ fn draft_at(
     directory: &str,
     mut model: Json,
     given: &[(&str, &str)],
-    running: Option<&Stack>,
+    running: Option<&Definition>,
 ) -> Result<Draft, Error> {
     model["name"] = json!("shop");
-    Draft::new(
-        &Reading::new(model, directory.into()),
-        &"shop".parse().unwrap(),
-        &options(given),
-        running,
-    )
+    let reading = Reading::new(model, Checkout::without_repository(directory.into()));
+    let earlier = Earlier { definition: running.cloned(), project: None, has_worked: true };
+    Draft::new(&reading, &"shop".parse().unwrap(), &options(given), &earlier)
 }
 
 fn draft(model: Json, given: &[(&str, &str)]) -> Draft {
@@ -92,9 +90,7 @@ fn every_mount_is_in_the_volume_or_is_named() {
     }
     assert_eq!(sources(&model, "web")["/image"], "/v$$/anonymous/web/%2Fimage");
     assert!(!sources(&model, "cron").contains_key("/image"), "it has that of `web`");
-    let at_risk: Vec<&str> =
-        named.iter().filter(|it| it.remedy.is_some()).map(|it| &*it.what).collect();
-    assert_eq!(at_risk, ["the machine's /srv/photos, which `web` mounts at /photos"]);
+    assert_eq!(sources(&model, "web")["/photos"], "/v$$/host/srv/photos");
 }
 
 #[test]
@@ -134,8 +130,11 @@ fn the_web_service_is_chosen_only_if_it_is_obvious() {
     assert_eq!(choose(two).unwrap(), ("web".into(), 3000));
     let proxy = json!({ "caddy": with(json!([port(80, 80), port(443, 443)])), "blog": { "image": "a", "expose": ["2368"] } });
     assert!(
-        matches!(choose(proxy), Err(Error::WhichWeb(all)) if all[0] == "blog:2368" && all[1].starts_with("caddy:80 ("))
+        matches!(choose(proxy), Err(Error::Questions(all)) if all[0].subjects == ["blog:2368", "caddy:80"])
     );
+    let private = json!({ "host_ip": "127.0.0.1", "published": "8081", "target": 8080 });
+    let console = json!({ "console": with(json!([private])), "blog": { "image": "a" } });
+    assert!(matches!(choose(console), Err(Error::Questions(all)) if all[0].topic == Topic::Site));
 }
 
 #[test]
@@ -169,8 +168,7 @@ fn options_last_until_the_file_or_an_option_replaces_them() {
     let model = json!({ "services": { "web": { "image": "a", "ports": [port(1, 80)] } } });
     let first = draft(model.clone(), &[("host", "a.example")]).definition;
     let host = |model: &Json, given| {
-        let http =
-            draft_at("/a", model.clone(), given, first.stack.as_ref()).unwrap().definition.http;
+        let http = draft_at("/a", model.clone(), given, Some(&first)).unwrap().definition.http;
         http.map(|it| it.host[0].to_string())
     };
     assert_eq!(host(&model, &[]).unwrap(), "a.example");
@@ -186,17 +184,72 @@ fn options_last_until_the_file_or_an_option_replaces_them() {
 }
 
 #[test]
-fn a_variable_that_has_lost_its_value_is_refused() {
-    let draft = |unset: &[&str], running: Option<&Stack>| {
-        let mut reading =
-            Reading::new(json!({ "services": { "a": { "image": "a" } } }), "/a".into());
-        reading.unset = unset.iter().map(|it| (*it).to_owned()).collect();
-        Draft::new(&reading, &"a".parse().unwrap(), &Options::new(), running)
+fn answers_add_up() {
+    let model = json!({ "services": { "web": { "image": "a" } }, "x-quorate": { "keep": "./a" } });
+    let mut running = None;
+    let mut deploy = |given: &[(&str, &str)]| {
+        let draft = draft_at("/a", model.clone(), given, running.as_ref()).unwrap();
+        running = Some(draft.definition);
+        draft.keep
     };
-    let running = draft(&["OPTIONAL"], None).unwrap().definition.stack;
-    assert!(draft(&["OPTIONAL"], running.as_ref()).is_ok());
-    let refused = draft(&["OPTIONAL", "PASSWORD"], running.as_ref());
-    assert!(matches!(refused, Err(Error::Unset(names)) if names == ["PASSWORD"]));
+    deploy(&[("keep", "./b")]);
+    assert_eq!(deploy(&[("keep", "./c")]), ["./a", "./b", "./c"]);
+    assert_eq!(deploy(&[("overwrite", "b/")]), ["./a", "./c"]);
+    assert_eq!(deploy(&[("keep", "")]), ["./a"]);
+}
+
+#[test]
+fn a_volume_is_identified_by_its_name_on_the_engine() {
+    let place = |key: &str, name: &str, running: Option<&Definition>| {
+        let mount = json!({ "type": "volume", "source": key, "target": "/rows" });
+        let model = json!({ "services": { "db": { "image": "a", "volumes": [mount] } }, "volumes": { key: { "name": name } } });
+        draft_at("/a", model, &[], running).unwrap().project.mounts().remove(0).source
+    };
+    assert_eq!(place("rows", "shop_rows", None), "volumes/rows");
+    assert_eq!(place("database", "shop_rows", None), "volumes/rows");
+    assert_eq!(place("rows", "fixed", None), "named/fixed");
+
+    let mut released = draft(json!({ "services": { "db": { "image": "a" } } }), &[]).definition;
+    released.stack.as_mut().unwrap().data.insert("named/shop_rows".into());
+    assert_eq!(place("database", "shop_rows", Some(&released)), "named/shop_rows");
+}
+
+#[test]
+fn services_that_share_data_go_on_sharing_it() {
+    let bind = |source: &str, target: &str, read_only| json!({ "type": "bind", "source": source, "target": target, "read_only": read_only });
+    let volume = |source: &str, target: &str| json!({ "type": "volume", "source": source, "target": target });
+    let model = json!({
+        "services": {
+            "app": { "image": "a", "volumes": [bind("/srv/media", "/media", false), volume("cache", "/cache"), bind("/srv/logs", "/logs", false)] },
+            "web": { "image": "a", "volumes": [bind("/srv/media/public", "/public", true), volume("cache", "/tmp"), volume("bound", "/bound")] },
+            "workers": { "image": "b", "scale": 2 },
+        },
+        "volumes": {
+            "cache": { "name": "shop_cache" },
+            "bound": { "name": "shop_bound", "driver_opts": { "type": "none", "o": "bind", "device": "/srv/media/bound" } },
+        },
+    });
+    let mut model = model;
+    model["x-quorate"] = json!({ "exclude": ["app:/cache", "/srv"], "replicate": "/srv/media" });
+    let project = draft(model, &[]).project;
+    let web = sources(&render(&project, &[]), "web");
+    assert_eq!(
+        [&web["/public"], &web["/bound"], &web["/tmp"]],
+        ["/v$$/host/srv/media/public", "/v$$/host/srv/media/bound", "cache"]
+    );
+
+    let data =
+        project.planned_data(&ImageVolumes::from([("workers".into(), vec!["/spool".into()])]));
+    let others = data
+        .values()
+        .filter(|it| !it.is_replicated())
+        .map(|it| (it.name.as_str(), it.kind, it.storage));
+    let expected = [
+        ("/srv/logs", Kind::Machine, Storage::Excluded),
+        ("cache", Kind::Volume, Storage::Excluded),
+        ("workers:/spool", Kind::Anonymous, Storage::Local),
+    ];
+    assert_eq!(others.collect::<Vec<_>>(), expected);
 }
 
 #[test]
@@ -208,143 +261,4 @@ fn a_release_follows_the_database_and_precedes_its_own_image() {
         "proxy": { "image": "nginx", "depends_on": { "web": {} } },
     });
     assert_eq!(draft(json!({ "services": services }), &[]).project.before_release("web"), ["db"]);
-}
-
-/// A volume with one place, `./conf`.
-struct Volume {
-    directory: tempfile::TempDir,
-    project: Project,
-    versions: usize,
-}
-
-impl Volume {
-    fn new(is_writable: bool) -> Volume {
-        let directory = tempfile::tempdir().unwrap();
-        fs::create_dir_all(directory.path().join("volume/project/conf")).unwrap();
-        fs::create_dir(directory.path().join("volume").join(OWN_DIRECTORY)).unwrap();
-        let shipped = Some(Permissions::of(&directory.path().metadata().unwrap()));
-        let mut project = Project::default();
-        project.places.insert(
-            "project/conf".into(),
-            Place::Beside { path: "./conf".into(), is_writable, shipped },
-        );
-        Volume { directory, project, versions: 0 }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join("volume/project/conf").join(name)
-    }
-
-    fn deploy(&mut self, files: &[(&str, &str)]) -> Result<Outcome, Error> {
-        self.versions += 1;
-        let artifact = self.directory.path().join(self.versions.to_string());
-        for (name, text) in files {
-            let path = artifact.join("project/conf").join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
-        let volume = self.directory.path().join("volume");
-        let outcome = delivery::due(&self.project, &artifact, &volume)?.pop().unwrap().perform()?;
-        assert!(delivery::due(&self.project, &artifact, &volume)?.is_empty());
-        Ok(outcome)
-    }
-
-    fn read(&self, name: &str) -> Option<String> {
-        fs::read_to_string(self.path(name)).ok()
-    }
-}
-
-#[test]
-fn configuration_follows_each_deploy() {
-    for is_writable in [false, true] {
-        let mut volume = Volume::new(is_writable);
-        assert_eq!(volume.deploy(&[("a", "1"), ("old/b", "1")]).unwrap(), Outcome::Update);
-        assert_eq!(volume.deploy(&[("a", "1"), ("old/b", "1")]).unwrap(), Outcome::Current);
-        assert_eq!(volume.deploy(&[("a", "2")]).unwrap(), Outcome::Update);
-        assert_eq!(volume.read("a").unwrap(), "2");
-        assert_eq!(volume.read("old/b").is_some(), is_writable);
-    }
-}
-
-#[test]
-fn a_take_over_keeps_what_the_services_have_left() {
-    let mut volume = Volume::new(true);
-    volume.project.is_taken_over = true;
-    ["photo", "settings"].iter().for_each(|name| fs::write(volume.path(name), "theirs").unwrap());
-    volume.deploy(&[("lock", "1"), ("photo", "theirs"), ("settings", "theirs")]).unwrap();
-    assert_eq!(volume.read("lock"), None);
-    assert_eq!(volume.deploy(&[("settings", "new")]).unwrap(), Outcome::Update);
-    assert_eq!(["photo", "settings"].map(|it| volume.read(it).unwrap()), ["theirs", "new"]);
-    assert_eq!(volume.read("../../replaced/project/conf/settings").unwrap(), "theirs");
-}
-
-#[test]
-fn a_private_file_stays_private() {
-    let mut volume = Volume::new(false);
-    let mut permissions = Permissions::of(&volume.path("").metadata().unwrap());
-    permissions.mode = 0o600;
-    volume.project.private.insert("project/conf/key".into(), permissions);
-    volume.deploy(&[("key", "1"), ("certificate", "1")]).unwrap();
-    let mode = |name| Permissions::of(&volume.path(name).metadata().unwrap()).mode;
-    assert_eq!(["key", "certificate"].map(mode), [0o600, 0o644]);
-}
-
-#[test]
-fn data_is_never_mixed_with_a_developers_copy() {
-    let mut volume = Volume::new(true);
-    volume.deploy(&[("table", "seed"), ("index", "seed")]).unwrap();
-    fs::write(volume.path("table"), "rows").unwrap();
-    let outcome = volume.deploy(&[("table", "seed"), ("index", "laptop"), ("log", "laptop")]);
-    assert_eq!(outcome.unwrap(), Outcome::Conflict("./conf/table".into()));
-    assert_eq!([volume.read("index"), volume.read("log")], [Some("seed".into()), None]);
-
-    let mut begun_empty = Volume::new(true);
-    fs::write(begun_empty.path("table"), "rows").unwrap();
-    assert!(matches!(begun_empty.deploy(&[("table", "laptop")]).unwrap(), Outcome::Conflict(_)));
-}
-
-#[test]
-fn a_file_that_a_service_has_added_protects_the_others_until_the_user_decides() {
-    let mut volume = Volume::new(true);
-    volume.deploy(&[("app.db", "seed"), ("old", "1")]).unwrap();
-    fs::write(volume.path("app.db-wal"), "rows").unwrap();
-    let outcome = volume.deploy(&[("app.db", "laptop")]).unwrap();
-    assert_eq!(outcome, Outcome::Conflict("./conf/app.db-wal".into()));
-    assert_eq!(volume.read("app.db").unwrap(), "seed");
-
-    fs::write(volume.path("app.db"), "rows").unwrap();
-    volume.project.overwritten.insert("project/conf".into());
-    assert_eq!(volume.deploy(&[("app.db", "laptop")]).unwrap(), Outcome::Update);
-    let found = ["app.db", "app.db-wal", "old"].map(|it| volume.read(it));
-    assert_eq!(found, [Some("laptop".into()), Some("rows".into()), None]);
-}
-
-#[test]
-fn a_services_link_is_not_followed() {
-    let mut volume = Volume::new(true);
-    volume.deploy(&[("sub/a", "1")]).unwrap();
-    let outside = volume.directory.path().join("outside");
-    fs::rename(volume.path("sub"), &outside).unwrap();
-    std::os::unix::fs::symlink(&outside, volume.path("sub")).unwrap();
-    assert!(matches!(volume.deploy(&[("sub/a", "2")]).unwrap(), Outcome::Conflict(_)));
-    assert_eq!(fs::read_to_string(outside.join("a")).unwrap(), "1");
-    let root = volume.directory.path().join("volume");
-    assert!(delivery::create_parents(&root, Path::new("project/conf/sub/new")).is_err());
-}
-
-#[test]
-fn a_rollback_repairs_an_interrupted_delivery() {
-    let mut volume = Volume::new(false);
-    volume.deploy(&[("a", "1"), ("b", "1")]).unwrap();
-    let artifact = volume.directory.path().join("broken/project/conf");
-    fs::create_dir_all(&artifact).unwrap();
-    ["a", "b"].iter().for_each(|name| fs::write(artifact.join(name), "2").unwrap());
-    let root = volume.directory.path();
-    let delivery =
-        delivery::due(&volume.project, &root.join("broken"), &root.join("volume")).unwrap().pop();
-    fs::remove_file(artifact.join("b")).unwrap();
-    assert!(delivery.unwrap().perform().is_err());
-    assert_eq!(volume.read("a").unwrap(), "2");
-    assert_eq!(volume.deploy(&[("a", "1"), ("b", "1")]).unwrap(), Outcome::Update);
-    assert_eq!(volume.read("a").unwrap(), "1");
 }

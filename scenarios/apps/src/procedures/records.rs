@@ -3,9 +3,11 @@
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::deployment::{job_key, release_key, restoring_key};
 use quorate_core::apps::record::{App, Card, Key, Synced};
+use quorate_core::apps::stack::plan::{Data, FirstCopy, Kind, Plan, Storage};
+use quorate_core::apps::stack::{Stack, secret_name};
 use quorate_core::apps::words::Id;
 use quorate_core::apps::zone::{Claim, SwitchoverRequest, Zone, ZoneId};
-use quorate_core::procedures::take_over::{check_take_over, keep_near_files, unproven_stack};
+use quorate_core::procedures::take_over::{begin_near_files, check_take_over, unproven_stack};
 use quorate_core::procedures::zones::{self, Invitation};
 use quorate_core::procedures::{Error, RefusalKind};
 use quorate_sim::{Rng, require};
@@ -125,11 +127,16 @@ fn check_own_data(rng: &mut Rng, world: &World) -> Result<(), String> {
         &has_replicas,
         &admitted.is_err(),
     )?;
-    let occupied = Vec::from_iter(rng.one_in(2).then_some(("host/data", "/srv/data")));
+    let source = rng.one_in(2).then(|| node(rng.below(2)));
+    let mut data = Data::new("/srv/data".into(), Kind::Machine, Storage::Replicated);
+    data.copy = Some(FirstCopy { path: data.name.clone(), node: source.map(Id), deploy: 1 });
+    let plan = Plan { data: [("host/srv/data".into(), data)].into(), ..Plan::default() };
+    let mut definition = definition.clone();
+    definition.stack.get_or_insert_with(|| Stack::new(secret_name(name, 0))).plan = Some(plan);
     let kept: Result<(), Error<()>> =
-        world.run(keep_near_files(&world.registry(0), &view, &definition, &occupied));
+        world.run(begin_near_files(&world.registry(0), &view, &definition, 1));
     require("a new stack is admitted", &Ok(()), &kept)?;
     let app = world.run(world.registry(0).heard_app(name)).map_err(|error| error.to_string())?;
     let placed = app.and_then(|it| it.moved).map(|it| it.to.0);
-    require("a new stack begins where its files are", &occupied.first().map(|_| node(0)), &placed)
+    require("a new stack begins where its files are", &source, &placed)
 }

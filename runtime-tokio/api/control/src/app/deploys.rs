@@ -46,19 +46,28 @@ impl Apps<'_> {
         self.check_not_restoring(name).await?;
         self.validate(&mut definition).await?;
         let mut project = None;
-        if let Some(upload) = upload {
-            project = Some(self.name_project(&view, &mut definition, upload).await?);
-            // Pulling images takes time.
-            self.check_deployable(&view, &definition).await?;
-        }
-        let image_notes = self.pin(&mut definition, upload.is_some_and(|it| it.pulls)).await?;
-        let next = |view: &View, revision| {
+        let image_notes = match upload {
+            Some(upload) => {
+                let new = project.insert(self.name_project(&view, &mut definition, upload).await?);
+                // Pulling images takes time.
+                self.check_deployable(&view, &definition).await?;
+                let request = Request::new(origin.clone(), now_ms());
+                let queued = request
+                    .enqueue(&view, &definition, expected, 0)
+                    .map_err(|it| refusal(name, &it))?;
+                new.deploy =
+                    queued.deploys.values().flatten().next_back().map_or(0, |it| it.number);
+                self.complete_plan(&view, &mut definition, new, dry_run).await?
+            }
+            None => self.pin(&mut definition, false).await?,
+        };
+        let enqueue = |view: &View, definition: &Definition, revision| {
             let request = Request::new(origin.clone(), now_ms());
-            request.enqueue(view, &definition, expected, revision).map_err(|it| refusal(name, &it))
+            request.enqueue(view, definition, expected, revision).map_err(|it| refusal(name, &it))
         };
         let view = self.view().await?;
         self.check_deployable(&view, &definition).await?;
-        let is_needed = !next(&view, 0)?.deploys.is_empty();
+        let is_needed = !enqueue(&view, &definition, 0)?.deploys.is_empty();
         let mut plan = plan(&view, &definition, is_needed);
         plan.notes.extend(image_notes.into_iter().chain(notes(&view, &definition)));
         if let Some(project) = &project {
@@ -69,9 +78,10 @@ impl Apps<'_> {
             return Ok(());
         }
         if let Some(project) = &project {
-            self.provide_project(&view, &definition, project).await?;
+            self.provide_project(&view, &mut definition, project).await?;
         }
-        let (before, change) = self.write_change(name, |view, at| next(view, at).map(Some)).await?;
+        let next = |view: &View, at| enqueue(view, &definition, at).map(Some);
+        let (before, change) = self.write_change(name, next).await?;
         self.prune_artifacts(name).await;
         self.retry_orders(&before, name).await?;
         match change.and_then(|it| it.deploys.into_values().flatten().next_back()) {

@@ -1,6 +1,5 @@
-//! Brings data that is already on this node into a stack: a project's, by a take-over, or a replicated path's.
+//! Moves a project that plain Compose runs on this node into a stack, with its data.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,15 +8,17 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Kind;
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::stack::VOLUME;
+use quorate_core::apps::stack::plan::TakeOver;
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::ShortIds;
-use quorate_core::procedures::take_over::{check_take_over, keep_near_files, unproven_stack};
+use quorate_core::procedures::take_over::{check_take_over, unproven_stack};
 use quorate_runtime_tokio::task;
-use quorate_stack::{Place, Project, describe_place};
+use quorate_stack::Project;
 use tracing::warn;
 
 use super::Apps;
 use super::restore::lock_timeout;
+use crate::date::now_ms;
 use crate::protocol::Failure;
 use crate::refusals::refusal;
 
@@ -65,11 +66,11 @@ impl Apps<'_> {
     /// is checked while it still serves.
     pub(super) async fn take_over(
         &self,
-        definition: &Definition,
+        definition: &mut Definition,
         project: &Project,
         directory: &Path,
     ) -> Result<(), Failure> {
-        let name = &definition.name;
+        let name = &definition.name.clone();
         let view = self.view().await?;
         let image = definition.volume_image().expect("a stack has a volume");
         let is_retry = self.has_failed_take_over(&view, name).await;
@@ -91,16 +92,6 @@ impl Apps<'_> {
         self.write(name, |_, build| Ok(App { build, ..app.clone() })).await?;
         let view = self.view().await?;
         self.check_sole_replica(&view, name, image).await?;
-        let places = definition.stack.iter().flat_map(|it| &it.data);
-        let is_missing =
-            |place: &&String| original.data.keys().all(|it| !Path::new(place).starts_with(it));
-        for place in places.filter(is_missing) {
-            self.announce(format!(
-                "{} does not exist here, so it begins empty",
-                describe_place(place)
-            ))
-            .await?;
-        }
         self.announce(format!("stopping the project `{}`, and copying its data", project.name()))
             .await?;
         let mut import =
@@ -108,9 +99,19 @@ impl Apps<'_> {
         // An earlier attempt may have copied data that the project has changed since.
         import.overwrite = is_retry;
         import.parts = Some(original.data.clone());
-        let restarting =
-            while_stopped(original, replica.import_volume(import, lock_timeout(&view, &app)))
-                .await?;
+        let mut at_ms = 0;
+        let copy = async {
+            at_ms = now_ms();
+            replica.import_volume(import, lock_timeout(&view, &app)).await
+        };
+        let restarting = while_stopped(original, copy).await?;
+
+        // A later deploy from that directory leaves out the files that have not changed since.
+        let plan = definition.stack.as_mut().and_then(|it| it.plan.as_mut());
+        let take_over = TakeOver { checkout: project.checkout().to_owned(), at_ms };
+        plan.expect("a new version has a plan").take_over = Some(take_over);
+        let app = App { definition: definition.clone(), ..app };
+        self.write(name, |_, build| Ok(App { build, ..app.clone() })).await?;
         self.start_from_here(&app).await?;
         let advice = match restarting.is_empty() {
             true => "`docker compose up -d --force-recreate` returns to them",
@@ -128,24 +129,5 @@ impl Apps<'_> {
     pub(super) async fn has_failed_take_over(&self, view: &View, name: &Name) -> bool {
         let Some(stack) = unproven_stack(view, name) else { return false };
         self.open_project(stack).await.is_ok_and(|it| it.is_taken_over)
-    }
-
-    /// See [`keep_near_files`].
-    pub(super) async fn keep_near_paths(
-        &self,
-        view: &View,
-        definition: &Definition,
-        project: &Project,
-    ) -> Result<(), Failure> {
-        let mut occupied = Vec::new();
-        for (place, kind) in &project.places {
-            if let Place::Host(path) = kind
-                && fs::read_dir(path).is_ok_and(|mut it| it.next().is_some())
-            {
-                occupied.push((place.as_str(), path.as_str()));
-            }
-        }
-        let kept = keep_near_files(&self.registry, view, definition, &occupied).await;
-        kept.map_err(|error| self.procedure_failed(&definition.name, error))
     }
 }

@@ -10,9 +10,11 @@ use quorate_app_host::secrets::{self, Secrets};
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::retained;
+use quorate_core::apps::image::pinned_id;
 use quorate_core::apps::record::View;
 use quorate_core::apps::stack::{Stack, is_secret_of, secret_name};
 use quorate_core::apps::words::Name;
+use quorate_core::procedures::take_over::begin_near_files;
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_stack::{ExportedFile, OWN_DIRECTORY, Project, describe_place};
@@ -32,7 +34,7 @@ pub(super) fn stack_of<'a>(view: &'a View, name: &Name) -> Result<&'a Stack, Fai
     stack.ok_or_else(|| Failure::refused(format!("`{name}` was not deployed from a Compose file")))
 }
 
-/// Describes what a stack leaves on its machine although it may be data.
+/// Describes what 0.3.0 has left on a stack's machine without asking. The next deploy asks.
 pub(super) fn warnings(stack: &Stack) -> impl Iterator<Item = String> {
     let at_risk = stack.local.iter().filter_map(|it| Some((&it.what, it.remedy.as_ref()?)));
     at_risk.map(|(what, remedy)| format!("not replicated: {what}; {remedy}"))
@@ -40,8 +42,10 @@ pub(super) fn warnings(stack: &Stack) -> impl Iterator<Item = String> {
 
 /// A stack's project on its way into the cluster.
 pub(super) struct NewProject<'a> {
-    upload: &'a StackUpload,
-    project: Project,
+    pub(super) upload: &'a StackUpload,
+    pub(super) project: Project,
+    /// The number that its deploy gets.
+    pub(super) deploy: u64,
     /// Whether a version that the cluster keeps has the same project, and so its secret.
     is_stored: bool,
 }
@@ -98,7 +102,7 @@ impl Apps<'_> {
             .ok_or_else(|| Failure::usage("the definition has no `stack`"))?;
         let is_stored = same.is_some();
         stack.project = same.unwrap_or(new);
-        Ok(NewProject { upload, project, is_stored })
+        Ok(NewProject { upload, project, deploy: 0, is_stored })
     }
 
     /// Adds the services that a deploy replaces to its plan, and what is not replicated.
@@ -121,21 +125,26 @@ impl Apps<'_> {
             };
             changed.extend(stack.services.keys().filter(has_other_image).cloned());
             plan.services = changed.into_iter().collect();
-            plan.notes.extend(earlier.data.difference(&stack.data).map(|place| {
-                let place = describe_place(place);
-                format!("no service writes to {place} any more. Its files are kept, and return with a mount of that name")
-            }));
         }
-        let is_new = |place: &&String| earlier.is_none_or(|it| !it.data.contains(*place));
-        let added = stack.data.iter().filter(is_new).map(|place| describe_place(place));
-        let added = added.reduce(|all, it| all + ", " + &it);
+        let known = earlier.and_then(|it| it.plan.as_ref());
+        let all = stack.plan.iter().flat_map(|it| it.mounted());
+        let added = all.filter(|(key, it)| {
+            it.is_replicated()
+                && it.is_written
+                && known.is_none_or(|plan| !plan.data.contains_key(*key))
+        });
+        let added =
+            added.map(|(place, _)| describe_place(place)).reduce(|all, it| all + ", " + &it);
         plan.notes.extend(added.map(|it| format!("replicated: {it}")));
-        plan.notes.extend(warnings(stack));
-        let others = stack.local.iter().filter(|it| it.remedy.is_none());
+        let others = stack.local.iter();
         plan.notes.extend(others.map(|it| format!("not replicated: {}", it.what)));
-        let kept = stack.services.iter().filter(|(_, it)| it.keeps_image && !new.upload.pulls);
+        let kept =
+            stack.services.iter().filter(|(_, it)| it.keeps_image && !new.upload.answers.pulls);
+        let kept =
+            kept.filter(|(name, _)| earlier.is_some_and(|it| it.services.contains_key(*name)));
+        let kept = kept.filter(|(_, it)| pinned_id(&it.image).is_none());
         let kept: Vec<&str> = kept.map(|(name, _)| name.as_str()).collect();
-        if plan.method == "none" && !kept.is_empty() {
+        if !kept.is_empty() {
             plan.notes.push(format!("`--pull` also looks for newer images of {}", kept.join(", ")));
         }
     }
@@ -144,7 +153,7 @@ impl Apps<'_> {
     pub(super) async fn provide_project(
         &self,
         view: &View,
-        definition: &Definition,
+        definition: &mut Definition,
         new: &NewProject<'_>,
     ) -> Result<(), Failure> {
         if let Some(Stack { project: name, .. }) =
@@ -159,7 +168,10 @@ impl Apps<'_> {
             Some(directory) => {
                 self.take_over(definition, &new.project, &absolute(directory.clone())?).await
             }
-            None => self.keep_near_paths(view, definition, &new.project).await,
+            None => {
+                let placed = begin_near_files(&self.registry, view, definition, new.deploy).await;
+                placed.map_err(|error| self.procedure_failed(&definition.name, error))
+            }
         }
     }
 
@@ -249,7 +261,7 @@ pub(super) fn check_own_secret(view: &View, secret: &str) -> Result<(), Failure>
         .find(|(name, app)| app.definition.stack.is_some() && is_secret_of(name, secret))
     {
         Some((name, _)) => Err(Failure::refused(format!(
-            "{secret} is the Compose project of `{name}`: change its `.env` or its file, and run `quorate deploy`"
+            "{secret} is the Compose project of `{name}`: change it with `quorate env` or `quorate deploy`"
         ))),
         None => Ok(()),
     }

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Blob;
 use super::deploy::{
-    DeployDoc, DeploymentDoc, PlanDoc, SecretDoc, ServiceAsk, ServiceSamples, StackUpload, UsageDoc,
+    DeployDoc, DeploymentDoc, PlanDoc, ProjectDoc, SecretDoc, ServiceAsk, ServiceSamples,
+    StackUpload, UsageDoc,
 };
 use super::properties::{Confirmation, Effect, Properties, change, read};
 use super::tagged::tagged;
@@ -48,6 +49,10 @@ pub enum AppAsk {
         origin: Origin,
         expected: Option<u64>,
         dry_run: bool,
+    },
+    /// Returns a stack's project, which has passwords, for its next version.
+    Project {
+        name: Name,
     },
     /// Writes a stack and its data to the new directory `to` on this machine, for plain Compose.
     ExportStack {
@@ -287,6 +292,7 @@ impl AppAsk {
             AppAsk::Migrate { name, .. } => {
                 change().online().audited("migrate databases", name.as_str())
             }
+            AppAsk::Project { name } => change().audited("read variables of", name.as_str()),
             AppAsk::Input { .. } => change().online(),
             AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
             AppAsk::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
@@ -465,6 +471,7 @@ tagged! { "answer", JsonSchema
             status: i32,
         },
         Plan(PlanDoc),
+        Project(ProjectDoc),
         /// A deploy that has just been recorded, or has ended.
         Deploy(Box<DeployDoc>),
         /// What a deploy is now waiting for.

@@ -6,6 +6,7 @@ use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{Kind, Phase};
 use quorate_core::apps::jobs::Run;
 use quorate_core::apps::stack::health::State;
+use quorate_core::apps::stack::plan::Answers;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +17,8 @@ use serde::{Deserialize, Serialize};
 pub struct StackUpload {
     /// The encoded project, which becomes a secret.
     pub project: quorate_secrets::Value,
-    /// Whether the services with data get newer images too.
-    pub pulls: bool,
+    /// The answers to the plan's questions.
+    pub answers: Answers,
     /// Whether the user has chosen the stack's name, and so knows of any data under it.
     #[serde(default)]
     pub is_named: bool,
@@ -29,8 +30,21 @@ impl StackUpload {
     /// Creates an upload without options.
     #[must_use]
     pub fn new(project: quorate_secrets::Value) -> StackUpload {
-        StackUpload { project, pulls: false, is_named: false, takes_over: None }
+        StackUpload { project, answers: Answers::default(), is_named: false, takes_over: None }
     }
+}
+
+/// A stack's project, with the values of its variables.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ProjectDoc {
+    /// The encoded project, unless a restore has left it out.
+    #[schemars(with = "Option<Vec<u8>>")]
+    pub project: Option<quorate_secrets::Value>,
+    /// Whether its version has worked.
+    pub has_worked: bool,
+    /// Whether the stack is stopped.
+    pub is_stopped: bool,
 }
 
 /// A request about one service of a stack.

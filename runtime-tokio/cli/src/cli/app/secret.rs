@@ -50,7 +50,7 @@ pub(in crate::cli) fn request(command: SecretCommand) -> Result<Request, Failure
             let name =
                 name.parse::<SecretName>().map_err(|wrong| Failure::usage(wrong.to_string()))?;
             let value = match file {
-                None if sys::stdin().is_terminal() => prompt(&name)
+                None if sys::stdin().is_terminal() => prompt(name.as_str())
                     .map_err(|error| input::unreadable(Path::new("the terminal"), &error))?,
                 file => {
                     input::read_secret(&file.unwrap_or_else(|| "-".into()), MAX_VALUE_BYTES as u64)?
@@ -62,7 +62,7 @@ pub(in crate::cli) fn request(command: SecretCommand) -> Result<Request, Failure
 }
 
 /// Reads a line from the terminal without showing it.
-fn prompt(name: &SecretName) -> io::Result<Vec<u8>> {
+pub(in crate::cli) fn prompt(name: &str) -> io::Result<Vec<u8>> {
     #[expect(clippy::disallowed_methods, reason = "a simulated process has no terminal")]
     let terminal = io::stdin();
     let usual = tcgetattr(&terminal)?;

@@ -4,23 +4,26 @@ mod build;
 mod files;
 mod identity;
 mod inputs;
+mod questions;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::StackUpload;
-use quorate_core::apps::definition::Definition;
+use quorate_control::protocol::{Failure, Reply};
+use quorate_control::session::Session;
+use quorate_core::apps::stack::plan::Answers;
 use quorate_core::apps::words::Name;
-use quorate_platform::sys::{self, IsTerminal};
-use quorate_stack::{Compose, Draft, Error, Files, Options, Reading, USUAL_NAMES};
+use quorate_stack::{
+    Compose, Draft, Earlier, Error, Files, Options, Project, Reading, USUAL_NAMES,
+};
 
 use super::origin;
 use crate::cli::app::volume::absolute;
+use crate::cli::app::wrap_request;
 use crate::cli::app_requests::definition_of;
-use crate::cli::consent::prompt;
-use crate::cli::output::note;
+use crate::cli::output::{Output, note};
 use crate::cli::remote::images::{self, Built};
 use inputs::Inputs;
 
@@ -40,15 +43,24 @@ pub(super) struct StackOptions {
     /// The application's name [default: the project's]
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
-    /// Do not replicate this volume, directory or SERVICE:PATH, such as a cache; may be repeated
-    #[arg(long, value_name = "VOLUME")]
+    /// Do not replicate these volumes, paths or SERVICE:PATH, such as a cache
+    #[arg(long, value_name = "VOLUME", value_delimiter = ',')]
     exclude: Vec<String>,
-    /// Also replicate this absolute path, which a service mounts from its machine; may be repeated
-    #[arg(long, value_name = "PATH")]
+    /// Begin these absolute paths or volumes with a copy of what a node has there
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
     replicate: Vec<String>,
-    /// Let the files of this writable mount, such as source code, replace a service's changes; may be repeated
-    #[arg(long, value_name = "PATH")]
+    /// Go on without the data of these volumes, paths or projects, or the values of these variables
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Let your changes of these mounted files replace a service's, of which copies are kept
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
     overwrite: Vec<String>,
+    /// Leave these mounted files as the stack has them
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    keep: Vec<String>,
+    /// Open the new ports of these services to every network
+    #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
+    publish: Vec<String>,
     /// Run this shell command in the web service before each new image starts, such as a migration
     #[arg(long, value_name = "COMMAND")]
     release: Option<String>,
@@ -72,9 +84,29 @@ pub(super) struct StackOptions {
     pub(super) take_over: bool,
 }
 
-fn failure(error: Error) -> Failure {
+impl StackOptions {
+    /// Returns those that a later deploy continues to use.
+    fn remembered(&self) -> Options {
+        let StackOptions { host, web, exclude, replicate, overwrite, keep, release, .. } =
+            self.clone();
+        let given = [
+            ("host", host),
+            ("web", Vec::from_iter(web)),
+            ("exclude", exclude),
+            ("replicate", replicate),
+            ("overwrite", overwrite),
+            ("keep", keep),
+            ("release", Vec::from_iter(release)),
+        ];
+        let given = given.into_iter().filter(|(_, values)| !values.is_empty());
+        given.map(|(key, values)| (key.to_owned(), values)).collect()
+    }
+}
+
+pub(super) fn failure(error: Error) -> Failure {
     match error {
         Error::NoCompose => Failure::refused(error.to_string()),
+        Error::Questions(all) => Failure::of_questions(&all),
         Error::Io(_, path, source) if source.kind() == std::io::ErrorKind::NotFound => {
             crate::cli::input::unreadable(&path, &source)
         }
@@ -82,32 +114,71 @@ fn failure(error: Error) -> Failure {
     }
 }
 
+/// Requests the deploy of a project, again after each round of questions. Returns its name and its number.
+pub(super) async fn submit(
+    data: &Path,
+    mut paths: Vec<PathBuf>,
+    mut options: StackOptions,
+    dry_run: bool,
+    out: &mut Output,
+) -> Result<(Name, Option<u64>), Failure> {
+    loop {
+        let attempt = async {
+            let (name, request) = prepare(data, &paths, &options, dry_run).await?;
+            Ok((name, super::submit(data, request, out).await?))
+        };
+        match attempt.await {
+            Err(refusal) => questions::answer(refusal, &mut paths, &mut options, out)?,
+            submitted => return submitted,
+        }
+    }
+}
+
+/// Returns what the cluster has of a stack, and whether that is stopped.
+pub(super) async fn recall(data: &Path, name: &Name) -> Result<(Earlier, bool), Failure> {
+    let mut earlier =
+        Earlier { definition: definition_of(data, name).await?, ..Earlier::default() };
+    if earlier.stack().is_none() {
+        return Ok((earlier, false));
+    }
+    let mut session = Session::open_soon(data, true).await?;
+    let reply = session.last_reply(wrap_request(AppAsk::Project { name: name.clone() })).await?;
+    session.close().await?;
+    let Some(Reply::App(AppAnswer::Project(doc))) = reply else {
+        return Err(Failure::failed("the node has not sent the stack's project: try again"));
+    };
+    earlier.project =
+        doc.project.map(|it| Project::decode(it.expose())).transpose().map_err(failure)?;
+    earlier.has_worked = doc.has_worked;
+    Ok((earlier, doc.is_stopped))
+}
+
 /// Reads the project, builds its images, uploads its files, and returns its name and the request.
-pub(super) async fn prepare(
+async fn prepare(
     data: &Path,
     paths: &[PathBuf],
-    options: StackOptions,
+    options: &StackOptions,
     dry_run: bool,
 ) -> Result<(Name, AppAsk), Failure> {
     let compose = Compose::find().map_err(failure)?;
-    let directory = Files::new(paths).map_err(failure)?.directory;
-    let mut inputs = Inputs::given(&directory, paths, &options.env_file, &options.profile)?;
-    let read = |inputs: &Inputs| {
-        let files = inputs.files(&directory)?;
-        files.read(&compose).map(|reading| (files, reading))
+    let mut files = Files::new(paths).map_err(failure)?;
+    let mut inputs =
+        Inputs::given(&files.checkout.directory, paths, &options.env_file, &options.profile)?;
+    inputs.apply(&mut files);
+    let name = match &options.name {
+        Some(name) => name.clone(),
+        None => name_of(&files.find_name(&compose).map_err(failure)?)?,
     };
-    let first = options.name.is_none().then(|| read(&inputs)).transpose().map_err(failure)?;
-    let name = match (&options.name, &first) {
-        (_, Some((_, reading))) => name_of(reading)?,
-        (name, None) => name.clone().expect("the project is read unless it has a name"),
-    };
+
     // Building and uploading take time, in which a later command may deploy a later version.
     let expected = Some(super::latest_number(data, &name).await?);
-    let earlier = definition_of(data, &name).await?;
-    let running = earlier.as_ref().and_then(|it| it.stack.as_ref());
-    let has_changed = running.is_some_and(|it| inputs.recall(&it.options));
-    let (files, mut reading) =
-        first.filter(|_| !has_changed).map_or_else(|| read(&inputs), Ok).map_err(failure)?;
+    let (earlier, _) = recall(data, &name).await?;
+    earlier.stack().into_iter().for_each(|it| inputs.recall(&it.options));
+    inputs.apply(&mut files);
+    files.name = project_name(&files, &compose, &earlier)?;
+
+    let given = options.remembered();
+    let mut reading = files.read(&compose, &earlier, &given).map_err(failure)?;
     let build = |reading: &Reading| match options.no_build {
         true => Ok(Built::default()),
         false => build::run(&files, reading, &compose, options.build_on_server),
@@ -117,106 +188,62 @@ pub(super) async fn prepare(
     if let Some(built) = &early {
         reading.expose(&built.exposed_ports(&reading.only_image())?);
     }
-    let mut draft = draft(&reading, &name, &options, earlier.as_ref())?;
-    if let Some(earlier) = earlier.as_ref().filter(|_| options.name.is_none()) {
-        identity::check(
-            earlier,
-            &draft.definition,
-            &directory,
-            !options.host.is_empty() || reading.names_host(),
-        )?;
+
+    let mut draft = Draft::new(&reading, &name, &given, &earlier).map_err(failure)?;
+    if let Some(earlier) = earlier.definition.as_ref().filter(|_| options.name.is_none()) {
+        let names_host = !options.host.is_empty() || reading.names_host();
+        identity::check(earlier, &draft.definition, &files.checkout, names_host)?;
     }
     if let Some(stack) = &mut draft.definition.stack {
         inputs.remember(&mut stack.options);
-        identity::remember(&directory, &mut stack.options);
+        identity::remember(&files.checkout, &mut stack.options);
     }
-    print_notes(&draft, paths, &files, &options, earlier.is_none());
-    let known = running.map(|it| &it.data);
     draft.project.is_taken_over = options.take_over;
-    let has_data = |place: &String| options.take_over || known.is_some_and(|it| it.contains(place));
-    let (mut packed, project) = files::pack(draft, &files.directory, &has_data)?;
-    let project = project.encode(quorate_secrets::MAX_VALUE_BYTES).map_err(failure)?;
+    let mut packed = files::pack(&mut draft, &files.checkout, &given, &earlier)?;
+    let is_new = earlier.definition.is_none();
+    draft.notes.extend(files.dockerfile().filter(|_| is_new).map(|_| DOCKERFILE_NOTE.to_owned()));
+    draft.notes.iter().for_each(|line| note(&format!("note: {line}")));
+
+    let upload = upload(&draft, options, &files)?;
     let built = early.map_or_else(|| build(&reading), Ok)?;
-    images::provide(&mut packed.definition, earlier.as_ref(), &built)?;
+    images::provide(&mut packed.definition, earlier.definition.as_ref(), &built)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
-    let mut upload = StackUpload::new(project.into());
-    upload.pulls = options.pull;
-    upload.is_named = options.name.is_some();
-    upload.takes_over = options.take_over.then(|| absolute(files.directory.clone())).transpose()?;
-    let origin = origin::of(&files.directory.join(USUAL_NAMES[0]));
+    let origin = origin::of(&files.checkout.directory.join(USUAL_NAMES[0]));
     let definition = Box::new(definition);
     Ok((name, AppAsk::DeployStack { definition, upload, origin, expected, dry_run }))
 }
 
-fn print_notes(
-    draft: &Draft,
-    paths: &[PathBuf],
+/// A stack stays the project that it began as, whatever a later checkout's directory is called.
+fn project_name(
     files: &Files,
-    options: &StackOptions,
-    is_new: bool,
-) {
-    let mut notes = draft.notes.clone();
-    let mut local = draft.definition.stack.iter().flat_map(|it| &it.local);
-    if options.take_over && local.any(|it| it.what.contains("excluded")) {
-        notes.push("what is excluded is not copied, and begins empty. To keep files on each machine, mount \
-                    them by an absolute path".to_owned());
-    }
-    notes.extend(unused_override(paths, &files.directory));
-    notes.extend(files.dockerfile().filter(|_| is_new).map(|_| DOCKERFILE_NOTE.to_owned()));
-    notes.iter().for_each(|line| note(&format!("note: {line}")));
+    compose: &Compose,
+    earlier: &Earlier,
+) -> Result<Option<String>, Failure> {
+    let planned = earlier.stack().and_then(|it| Some(it.plan.as_ref()?.project.clone()));
+    let known =
+        planned.or(earlier.project.as_ref().map(Project::name)).filter(|_| earlier.has_worked);
+    known.map_or_else(|| files.find_name(compose), Ok).map(Some).map_err(failure)
 }
 
-fn name_of(reading: &Reading) -> Result<Name, Failure> {
-    let name = reading.name().replace('_', "-");
+fn upload(draft: &Draft, options: &StackOptions, files: &Files) -> Result<StackUpload, Failure> {
+    let project = draft.project.encode(quorate_secrets::MAX_VALUE_BYTES).map_err(failure)?;
+    let mut upload = StackUpload::new(project.into());
+    upload.answers = Answers {
+        replicate: draft.replicate.clone(),
+        without: options.without.clone(),
+        publish: options.publish.clone(),
+        pulls: options.pull,
+        takes_over: options.take_over,
+    };
+    upload.is_named = options.name.is_some();
+    upload.takes_over =
+        options.take_over.then(|| absolute(files.checkout.directory.clone())).transpose()?;
+    Ok(upload)
+}
+
+fn name_of(project: &str) -> Result<Name, Failure> {
+    let name = project.replace('_', "-");
     name.trim_matches('-')
         .parse()
         .map_err(|why| Failure::usage(format!("{why}: choose one with `--name`")))
-}
-
-fn draft(
-    reading: &Reading,
-    name: &Name,
-    options: &StackOptions,
-    earlier: Option<&Definition>,
-) -> Result<Draft, Failure> {
-    let StackOptions { host, web, exclude, replicate, overwrite, release, .. } = options.clone();
-    let given = [
-        ("host", host),
-        ("web", Vec::from_iter(web)),
-        ("exclude", exclude),
-        ("replicate", replicate),
-        ("overwrite", overwrite),
-        ("release", Vec::from_iter(release)),
-    ];
-    let given = given.into_iter().filter(|(_, values)| !values.is_empty());
-    let mut given: Options = given.map(|(key, values)| (key.to_owned(), values)).collect();
-    let running = earlier.and_then(|it| it.stack.as_ref());
-    match Draft::new(reading, name, &given, running) {
-        Err(Error::WhichWeb(candidates))
-            if sys::stdin().is_terminal() && sys::stderr().is_terminal() =>
-        {
-            given.insert("web".to_owned(), vec![ask_for_web(&candidates)?]);
-            Draft::new(reading, name, &given, running).map_err(failure)
-        }
-        draft => draft.map_err(failure),
-    }
-}
-
-fn ask_for_web(candidates: &[String]) -> Result<String, Failure> {
-    note(&format!("The services are: {}", candidates.join(", ")));
-    let answer = prompt("Which SERVICE:PORT is the site?");
-    answer.ok_or_else(|| failure(Error::WhichWeb(candidates.to_vec())))
-}
-
-/// Compose adds that file only if none is named.
-fn unused_override(paths: &[PathBuf], directory: &Path) -> Option<String> {
-    let [path] = paths else { return None };
-    let name = path.with_extension("override").file_name()?.to_string_lossy().into_owned();
-    let found = ["yaml", "yml"]
-        .map(|it| format!("{name}.{it}"))
-        .into_iter()
-        .find(|it| directory.join(it).is_file());
-    found
-        .filter(|_| path.is_file())
-        .map(|it| format!("{it} is not used: name it after {} if it should be", path.display()))
 }

@@ -18,6 +18,7 @@ mod containers;
 mod output;
 mod places;
 mod processes;
+pub mod survey;
 pub mod takeover;
 mod up;
 mod watch;
@@ -34,6 +35,7 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::stack::health::Container;
+use quorate_core::apps::stack::plan::Question;
 use quorate_core::apps::words::Name;
 use quorate_platform::fs;
 use quorate_stack::{Compose, Image, Project, Site};
@@ -79,12 +81,15 @@ pub enum StackError {
          enable the engine's cgroups, and run the node outside a container"
     )]
     Hidden,
-    /// A deploy has new files for this path, in which a service has written that file.
+    /// A service has changed a file since the deploy compared it, or the stack was not running then.
+    #[error("{}", Question::refusal(.0))]
+    Questions(Vec<Question>),
+    /// The files with which this path begins are not on this machine.
     #[error(
-        "{0} has changed here, but a service has written {1} there. If it is data, add the line `{2}` to \
-         `.quorateignore`. If your files are to replace the service's, deploy with `--overwrite {0}`"
+        "{0} was to be copied from the node that has it, and this one does not: start the stack on that \
+         node, or deploy with `--without {0}`"
     )]
-    Conflict(String, String, String),
+    NotCopied(String),
     /// An external network is missing.
     #[error("there is no network `{0}` on this machine: run `docker network create {0}`")]
     NoNetwork(String),
@@ -139,6 +144,8 @@ pub struct Plan {
     pub id: u64,
     /// Whether a deploy is trying it, so that a failure brings a working version back.
     pub is_on_trial: bool,
+    /// The number of that deploy.
+    pub deploy: Option<u64>,
     pub stack: quorate_core::apps::stack::Stack,
     pub project: Project,
     pub compose: Compose,

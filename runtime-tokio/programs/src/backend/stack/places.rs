@@ -1,25 +1,29 @@
-//! Creates what a stack's services mount from its volume, and brings the files beside its Compose file.
+//! Creates what a stack's services mount from its volume, and brings their files and secrets.
 //!
 //! A new place is made under another name and then renamed, so a crash leaves all of it or nothing.
 //!
 //! An engine fills only volumes of its own. One of those could be bound to the place, but Podman would
 //! change its owner after each failover, and removing it is a recursive delete of whatever is mounted there.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::thread;
 
 use hyper::Method;
-use quorate_stack::delivery::{self, Delivery, Outcome};
+use quorate_core::apps::stack::delivery::REPLACED;
+use quorate_core::apps::stack::path::is_within;
+use quorate_core::apps::stack::plan::FirstCopy;
+use quorate_stack::delivery::{self, Due};
 use quorate_stack::{Image, LEASE_DIRECTORY, Mount, OWN_DIRECTORY, Place, STACK_LABEL};
 use serde_json::json;
 
 use super::containers::{call, escape};
 use super::output::note;
-use super::{Plan, Result, Stack, StackError, failed};
+use super::survey::is_occupied;
+use super::{Plan, Result, Stack, StackError, failed, write_secret};
 use crate::backend::engine::EngineResponse;
 use crate::backend::owner;
 
@@ -41,88 +45,159 @@ impl Places<'_> {
         }
         let lease = volume.join(LEASE_DIRECTORY);
         fs::create_dir_all(&lease).map_err(failed("create", &lease))?;
-        // The other sources are the images' volumes, and subdirectories of volumes.
+
+        let due = Due::find(project, artifact.as_deref(), volume, self.plan.is_on_trial)?;
+        // Before any service is stopped.
+        due.iter().try_for_each(|it| self.compare(it).map(drop))?;
+        for (place, data) in self.plan.stack.plan.iter().flat_map(|it| it.mounted()) {
+            if let Some(copy) = &data.copy {
+                self.copy_in(place, &data.name, copy).await?;
+            }
+        }
+        if let Some(due) = due {
+            self.deliver(due).await?;
+        }
+
+        // The other sources are the images' volumes, and subdirectories of places.
         let mut all: BTreeMap<&str, Option<&Place>> =
             self.mounts.iter().map(|it| (&*it.source, None)).collect();
         all.extend(project.places.iter().map(|(place, kind)| (place.as_str(), Some(kind))));
         for (place, kind) in all {
-            delivery::create_parents(volume, place.as_ref())?;
+            delivery::create_parents(volume, place)?;
             if volume.join(place).symlink_metadata().is_err() {
                 self.create(place, kind).await?;
             }
         }
-        let Some(artifact) = artifact else { return Ok(()) };
-        let deliveries = delivery::due(project, artifact, volume)?;
-        // Before any service is stopped.
-        deliveries.iter().try_for_each(|it| self.check(it))?;
-        for delivery in deliveries {
-            // A container keeps the file that it has mounted, and a program reads its settings only once.
-            if delivery.outcome()? == Outcome::Update {
-                self.remove_users(&delivery.place).await?;
-                self.check(&delivery)?;
-            }
-            let shown = delivery.shown.clone();
-            if let Some(file) = delivery.leftover() {
-                note(&format!(
-                    "{} stays, since it may be data: `--overwrite {shown}` deletes such files",
-                    file.display()
-                ));
-            }
-            if let Outcome::Conflict(file) = delivery.perform()? {
-                note(&format!(
-                    "{shown} stays as it is, because a service has written {}",
-                    file.display()
-                ));
-            }
-        }
-        Ok(())
+        self.write_secrets().await
     }
 
-    /// Fails a deploy whose files would not arrive. Any other start must continue without them.
-    fn check(&self, delivery: &Delivery) -> Result<()> {
-        match delivery.outcome()? {
-            Outcome::Conflict(file) if self.plan.is_on_trial => {
-                let shown = delivery.shown.clone();
-                let pattern = shown.trim_start_matches('.').to_owned();
-                Err(StackError::Conflict(shown, file.display().to_string(), pattern))
-            }
-            _ => Ok(()),
+    /// Returns the paths that a delivery changes. It fails a deploy that has a question. Any other start must
+    /// continue, and leaves such files as they are.
+    fn compare(&self, due: &Due) -> Result<BTreeSet<String>> {
+        let (changed, questions) = due.compare()?;
+        match questions.is_empty() || !self.plan.is_on_trial {
+            true => Ok(changed),
+            false => Err(StackError::Questions(questions)),
         }
     }
 
-    /// Removes the containers that mount a place, or that can write to it through one above it.
-    async fn remove_users(&self, place: &str) -> Result<()> {
-        let uses = |it: &Mount| {
-            it.source == place || it.is_writable && Path::new(place).starts_with(&it.source)
+    async fn deliver(&self, due: Due) -> Result<()> {
+        // A container keeps the file that it has mounted, and a program reads its settings only once. It may
+        // also write while it stops.
+        let mut stopped = BTreeSet::new();
+        loop {
+            let users = self.users(&self.compare(&due)?);
+            if users.is_subset(&stopped) {
+                break;
+            }
+            self.remove_services(&users).await?;
+            stopped.extend(users);
+        }
+
+        let mut owners = BTreeMap::new();
+        for (place, kind) in &self.plan.project.places {
+            if let Place::Beside { is_writable: true, .. } = kind
+                && let Some(owner) = self.writer(place).await?
+            {
+                owners.insert(place.clone(), owner);
+            }
+        }
+        Ok(due.perform(owners)?)
+    }
+
+    /// Returns the services that see any of these paths.
+    fn users(&self, paths: &BTreeSet<String>) -> BTreeSet<&str> {
+        let sees = |it: &&Mount| {
+            paths.iter().any(|path| is_within(path, &it.source) || is_within(&it.source, path))
         };
-        let is_user =
-            |service: &str| self.mounts.iter().any(|it| it.service == service && uses(it));
-        self.stack.remove_services(&self.plan.project.with_attached(is_user)).await
+        self.mounts.iter().filter(sees).map(|it| it.service.as_str()).collect()
+    }
+
+    async fn remove_services(&self, services: &BTreeSet<&str>) -> Result<()> {
+        self.stack
+            .remove_services(&self.plan.project.with_attached(|it| services.contains(it)))
+            .await
+    }
+
+    /// Gives a place a machine's files, if that is due.
+    async fn copy_in(&self, place: &str, name: &str, first: &FirstCopy) -> Result<()> {
+        let volume = &self.plan.volume;
+        let FirstCopy { path, node, deploy } = first;
+        let target = volume.join(place);
+        let exists = target.symlink_metadata().is_ok();
+        let hash = blake3::hash(place.as_bytes()).to_hex();
+        let marker = volume.join(OWN_DIRECTORY).join(format!("copied-{:.16}", hash.as_str()));
+        let made_by = fs::read_to_string(&marker).ok().and_then(|it| it.parse().ok());
+        if !first.is_due(exists, made_by, self.plan.deploy) {
+            return Ok(());
+        }
+        if node.is_some_and(|it| it.0.to_string() != self.stack.node || !Path::new(path).exists()) {
+            return Err(StackError::NotCopied(name.to_owned()));
+        }
+
+        self.remove_services(&self.users(&[place.to_owned()].into())).await?;
+        // An empty directory still has an owner, unless an image is to fill it.
+        let is_filled = self.mounts.iter().any(|it| it.source == place && it.copies);
+        if is_occupied(path.as_ref()) || !exists && !is_filled && Path::new(path).exists() {
+            note(&format!("copying this machine's {path} into the volume"));
+            let draft = self.scratch("new")?;
+            copy(path.as_ref(), &draft).await?;
+            if exists {
+                let kept = format!("{REPLACED}/before-deploy-{deploy}/{place}");
+                delivery::create_parents(volume, &kept)?;
+                // Only an attempt of this deploy, which no service has followed, leaves a second one.
+                let kept = Some(volume.join(kept)).filter(|it| it.symlink_metadata().is_err());
+                let kept = kept.map_or_else(|| self.scratch("outdated"), Ok)?;
+                fs::rename(&target, kept).map_err(failed("move", &target))?;
+            }
+            delivery::create_parents(volume, place)?;
+            fs::rename(&draft, &target).map_err(failed("create", &target))?;
+        }
+
+        // No service may write there before a failover would find the marker.
+        let write = || {
+            let mut file = fs::File::create(&marker)?;
+            write!(file, "{deploy}")?;
+            #[cfg(target_os = "linux")]
+            nix::unistd::syncfs(&file)?;
+            Ok(())
+        };
+        write().map_err(failed("write", &marker))
     }
 
     async fn create(&self, place: &str, kind: Option<&Place>) -> Result<()> {
         let draft = self.scratch("new")?;
         let mounts: Vec<&Mount> = self.mounts.iter().filter(|it| it.source == place).collect();
         match kind {
-            Some(Place::Beside { shipped, .. }) => {
-                let source = self.plan.artifact.as_ref().filter(|_| shipped.is_some());
-                let is_file = source.is_some_and(|it| it.join(place).is_file());
-                let owner = self.writer(&mounts).await?.or(shipped.map(|it| it.owner));
-                create_empty(&draft, is_file, owner, shipped.map_or(0o755, |it| it.mode))?;
+            Some(Place::Beside { .. }) => {
+                let owner = self.writer(place).await?.unwrap_or(self.plan.project.rules.owner);
+                create_empty(&draft, Some(owner))?;
             }
-            Some(Place::Host(path)) if Path::new(path).exists() => {
-                self.remove_users(place).await?;
-                note(&format!("copying this machine's {path} into the volume"));
-                copy(path.as_ref(), &draft).await?;
-            }
-            Some(Place::Host(path)) => {
-                note(&format!("this machine has no {path}, so it begins empty"));
-                create_empty(&draft, false, self.writer(&mounts).await?, 0o755)?;
+            Some(Place::Host(_)) if mounts.iter().all(|it| !it.copies) => {
+                create_empty(&draft, self.writer(place).await?)?;
             }
             _ => self.fill(&draft, &mounts).await?,
         }
         let path = self.plan.volume.join(place);
         fs::rename(&draft, &path).map_err(failed("create", &path))
+    }
+
+    /// Only root can enter their directory, so a secret that all may read is still private on the machine.
+    async fn write_secrets(&self) -> Result<()> {
+        let project = &self.plan.project;
+        for (name, contents) in project.sealed_files() {
+            let found = project.sealed_permissions(name);
+            let mode = found.as_ref().map_or(0o444, |(it, _)| it.mode);
+            let path = write_secret(&self.stack.folder, name, &contents, mode)?;
+            let Some((permissions, services)) = found else { continue };
+            let owner = match permissions.owner {
+                None => self.first_user(services).await?,
+                own => own,
+            };
+            let (user, group) = owner.unwrap_or(project.rules.owner);
+            lchown(&path, Some(user), Some(group)).map_err(failed("set the owner of", &path))?;
+        }
+        Ok(())
     }
 
     /// Returns a path in the volume at which nothing exists.
@@ -136,9 +211,14 @@ impl Places<'_> {
         }
     }
 
-    /// Returns the user of the first service that writes through one of `mounts`, and is not root.
-    async fn writer(&self, mounts: &[&Mount]) -> Result<Option<(u32, u32)>> {
-        for Mount { service, .. } in mounts.iter().filter(|it| it.is_writable) {
+    /// Returns the user of the first service that writes to a place, and is not root.
+    async fn writer(&self, place: &str) -> Result<Option<(u32, u32)>> {
+        let writers = self.mounts.iter().filter(|it| it.source == place && it.is_writable);
+        self.first_user(writers.map(|it| it.service.as_str()).collect()).await
+    }
+
+    async fn first_user(&self, services: Vec<&str>) -> Result<Option<(u32, u32)>> {
+        for service in services {
             let user = self.plan.project.user(service);
             let container = format!("{}.users", self.stack.name);
             let found =
@@ -153,7 +233,7 @@ impl Places<'_> {
     /// Creates a volume as an engine does: with the files of the first image that has any at its target, and
     /// with the owner and mode of that directory.
     async fn fill(&self, draft: &Path, mounts: &[&Mount]) -> Result<()> {
-        create_empty(draft, false, None, 0o755)?;
+        create_empty(draft, None)?;
         for Mount { service, target, .. } in mounts.iter().filter(|it| it.copies) {
             let Some(found) = self.extract(&self.images[service].name, target).await? else {
                 continue;
@@ -219,11 +299,11 @@ impl Places<'_> {
     }
 }
 
-fn create_empty(path: &Path, is_file: bool, owner: Option<(u32, u32)>, mode: u32) -> Result<()> {
+fn create_empty(path: &Path, owner: Option<(u32, u32)>) -> Result<()> {
     let create = || {
-        if is_file { File::create_new(path).map(drop) } else { fs::create_dir(path) }?;
+        fs::create_dir(path)?;
         owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)))?;
-        fs::set_permissions(path, fs::Permissions::from_mode(mode))
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755))
     };
     create().map_err(failed("create", path))
 }

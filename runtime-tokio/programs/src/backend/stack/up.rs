@@ -55,10 +55,6 @@ impl Stack {
         let rendered = plan.project.render(&site);
         let earlier = self.containers().await?;
         Places { stack: self, plan, images: &images, mounts: &rendered.mounts }.provide().await?;
-        for (name, contents) in plan.project.sealed_files() {
-            // A container may run as any user, and only root can enter the directory.
-            write_secret(&self.folder, name, &contents, 0o444)?;
-        }
         write_secret(&self.folder, COMPOSE_FILE, &rendered.file, 0o600)?;
         // Compose would decide that too, but on Podman it takes every container for outdated.
         let is_outdated = |service: &str| {

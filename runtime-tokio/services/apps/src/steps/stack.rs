@@ -181,6 +181,7 @@ impl Start {
         let plan = Plan {
             id: self.run,
             is_on_trial: self.deploy.is_some(),
+            deploy: self.deploy,
             project: provisions.open_project(&stack).await?,
             stack,
             compose: find_compose().await?,

@@ -19,18 +19,22 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 pub(in crate::cli) struct Exclusions(Gitignore);
 
 impl Exclusions {
-    /// Reads the patterns at the top of the artifact `source`, if it has any.
-    pub(in crate::cli) fn read(source: &Path) -> Result<Exclusions, Failure> {
+    /// Returns the patterns at the top of the directory `source` as text.
+    pub(in crate::cli) fn text(source: &Path) -> Result<String, Failure> {
         let path = source.join(IGNORE_FILE);
         if path.symlink_metadata().is_err() {
-            return Ok(Exclusions(Gitignore::empty()));
+            return Ok(String::new());
         }
-        let text = input::read(&path, MAX_FILE_BYTES)?;
-        let text = String::from_utf8(text).map_err(|_| {
+        let text = String::from_utf8(input::read(&path, MAX_FILE_BYTES)?).map_err(|_| {
             Failure::usage(format!("{IGNORE_FILE} is not valid UTF-8: save it in that encoding"))
         })?;
+        Ok(text.trim_start_matches('\u{feff}').to_owned())
+    }
+
+    /// Reads the patterns at the top of the artifact `source`, if it has any.
+    pub(in crate::cli) fn read(source: &Path) -> Result<Exclusions, Failure> {
         let mut builder = GitignoreBuilder::new(".");
-        for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+        for (index, line) in Exclusions::text(source)?.lines().enumerate() {
             builder
                 .add_line(None, line)
                 .map_err(|error| Failure::usage(format!("{IGNORE_FILE}:{}: {error}", index + 1)))?;

@@ -24,7 +24,7 @@ pub(super) fn run(
     if tags.is_empty() {
         return Ok(Built::default());
     }
-    let mut command = files.build_command(compose);
+    let mut command = files.build_command(compose, reading);
     command.envs(link::current().map(|it| ("DOCKER_DEFAULT_PLATFORM", it.platform())));
     let builder = link::current().filter(|_| wants_server || !reaches_engine(compose));
     if let Some(link) = builder {

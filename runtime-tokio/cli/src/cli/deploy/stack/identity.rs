@@ -1,44 +1,39 @@
 //! Tells a new version of a stack from another project with the same name.
 //!
 //! Compose names a project after its directory, and many are called `app` or `docker`. A second one would
-//! replace the first, and be served its data. So a deploy must come from a directory that has deployed the
-//! stack before, or name the stack or its site.
-
-use std::path::Path;
+//! replace the first, and be served its data. So a deploy must come from a directory or a repository that has
+//! deployed the stack before, or name the stack or its site.
 
 use quorate_control::protocol::Failure;
 use quorate_core::apps::definition::Definition;
-use quorate_stack::Options;
+use quorate_stack::{Checkout, Options};
 
 const DIRECTORIES: &str = "directories";
-/// Number of directories that a stack remembers.
+/// Number of directories and repositories that a stack remembers.
 const MAX_DIRECTORIES: usize = 16;
 
-/// A path may be long, and has a user's name.
-fn fingerprint(directory: &Path) -> String {
-    blake3::hash(directory.as_os_str().as_encoded_bytes()).to_hex()[..12].to_owned()
-}
-
-pub(super) fn remember(directory: &Path, options: &mut Options) {
+pub(super) fn remember(checkout: &Checkout, options: &mut Options) {
     let known = options.entry(DIRECTORIES.to_owned()).or_default();
-    let own = fingerprint(directory);
-    if !known.contains(&own) {
-        known.insert(0, own);
-        known.truncate(MAX_DIRECTORIES);
+    for own in [checkout.id()].into_iter().chain(checkout.repository_ids()) {
+        if !known.contains(&own) {
+            known.insert(0, own);
+        }
     }
+    known.truncate(MAX_DIRECTORIES);
 }
 
 /// `names_host` is set if the host names of `next` are its own, and not remembered.
 pub(super) fn check(
     earlier: &Definition,
     next: &Definition,
-    directory: &Path,
+    checkout: &Checkout,
     names_host: bool,
 ) -> Result<(), Failure> {
     let name = &next.name;
     let Some(stack) = &earlier.stack else { return Ok(()) };
-    let is_known =
-        stack.options.get(DIRECTORIES).is_some_and(|it| it.contains(&fingerprint(directory)));
+    let known = stack.options.get(DIRECTORIES).cloned().unwrap_or_default();
+    let is_known = known.contains(&checkout.id())
+        || checkout.repository_ids().iter().any(|it| known.contains(it));
     let is_same = match earlier.http.as_ref().zip(next.http.as_ref()).filter(|_| names_host) {
         // Several projects can share a host name, each under its own path.
         Some((old, new)) => {

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_control::protocol::Failure;
-use quorate_stack::{Error, Files, Options};
+use quorate_stack::{Files, Options};
 
 use crate::cli::app::volume::absolute;
 use crate::cli::output::note;
@@ -43,17 +43,14 @@ impl Inputs {
         Ok(Inputs(all.into_iter().map(|(key, values)| (key.to_owned(), values)).collect()))
     }
 
-    /// Takes what the command has not given from the last deploy, and returns whether there was any.
-    pub(super) fn recall(&mut self, earlier: &Options) -> bool {
-        let mut has_changed = false;
+    /// Takes what the command has not given from the last deploy.
+    pub(super) fn recall(&mut self, earlier: &Options) {
         for (key, values) in self.0.iter_mut().filter(|(_, values)| values.is_empty()) {
             if let Some(last) = earlier.get(key) {
                 note(&format!("as in the last deploy, {key}: {}", last.join(", ")));
                 values.clone_from(last);
-                has_changed = true;
             }
         }
-        has_changed
     }
 
     /// An empty value has only withdrawn the earlier ones.
@@ -68,11 +65,10 @@ impl Inputs {
         options.retain(|_, values| !values.is_empty());
     }
 
-    pub(super) fn files(&self, directory: &Path) -> Result<Files, Error> {
-        let mut files = Files::new(&[directory.to_owned()])?;
+    pub(super) fn apply(&self, files: &mut Files) {
+        let directory = &files.checkout.directory;
         files.files = self.values(FILES).map(|it| directory.join(it)).collect();
         files.env_files = self.values(ENV_FILES).map(|it| directory.join(it)).collect();
         files.profiles = self.values(PROFILES).cloned().collect();
-        Ok(files)
     }
 }

@@ -1,0 +1,173 @@
+//! What a stack's volume remembers of the files that deploys have brought.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::DIRECTORY;
+
+/// Number of versions to which a rollback can return exactly. It exceeds the deploys in a history.
+const MAX_VERSIONS: usize = 64;
+/// The bit by which the modes of two users' checkouts usually differ.
+const GROUP_MAY_WRITE: u32 = 0o020;
+
+/// A file, a link or a directory of a version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// A description that is equal for equal contents.
+    pub contents: String,
+    /// Its owner and its mode.
+    pub permissions: Permissions,
+    /// Where it came from.
+    pub source: Source,
+}
+
+impl Entry {
+    /// Returns whether it is a directory.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        self.contents == DIRECTORY
+    }
+}
+
+/// The owner and the mode of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    /// Its user and group, unless they are those of the checkout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<(u32, u32)>,
+    /// Its mode.
+    pub mode: u32,
+}
+
+impl Permissions {
+    /// Returns whether they differ at most as those of two checkouts do.
+    pub(super) fn is_like(self, other: Permissions) -> bool {
+        let ignored = if self.owner.is_none() { GROUP_MAY_WRITE } else { 0 };
+        self.owner == other.owner && (self.mode ^ other.mode) & !ignored == 0
+    }
+}
+
+/// Where an entry came from. That decides which deploy can tell that the user has deleted it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    /// A repository, so every checkout has it.
+    Repository,
+    /// This checkout of a repository, which does not track it.
+    Untracked(String),
+    /// This directory, which is in no repository.
+    Directory(String),
+    /// A service had written the same contents.
+    Service,
+}
+
+/// An entry that a delivery has brought.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivered {
+    /// What was last delivered.
+    pub entry: Entry,
+    /// The delivery that has created it, or 0.
+    pub number: u64,
+    /// The service's file that it has replaced, which returns if that deploy is undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced: Option<Displaced>,
+}
+
+impl Delivered {
+    /// Creates an entry that has displaced nothing.
+    #[must_use]
+    pub fn new(entry: Entry, number: u64) -> Delivered {
+        Delivered { entry, number, displaced: None }
+    }
+}
+
+/// A service's file that a delivery has replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Displaced {
+    pub(super) copy: String,
+    /// What had been delivered before.
+    pub(super) earlier: Option<Entry>,
+    /// That delivery.
+    pub(super) number: u64,
+}
+
+/// The deliveries to one volume. Without it every file counts as a service's, which loses nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The number of the latest delivery.
+    pub(super) number: u64,
+    /// The version that the volume has completely.
+    current: Option<String>,
+    /// The ID of each recent version with the number of its last delivery, the latest first.
+    versions: Vec<(String, u64)>,
+    pub(super) files: BTreeMap<String, Delivered>,
+    /// The changes of a delivery that has begun, so that they are not taken for the work of a service.
+    pending: BTreeMap<String, Option<Delivered>>,
+}
+
+impl Record {
+    /// Returns the record of a volume to which the version `id` has delivered `files`.
+    #[must_use]
+    pub fn of_version(id: &str, files: BTreeMap<String, Delivered>) -> Record {
+        let mut record = Record { files, ..Record::default() };
+        record.finish(id, BTreeMap::new(), true);
+        record
+    }
+
+    /// Returns whether nothing of the version `id` remains to be delivered.
+    #[must_use]
+    pub fn has(&self, id: &str) -> bool {
+        self.current.as_deref() == Some(id)
+    }
+
+    pub(super) fn number_of(&self, id: &str) -> Option<u64> {
+        self.versions.iter().find(|(it, _)| it == id).map(|(_, number)| *number)
+    }
+
+    pub(super) fn begin(&mut self, changes: BTreeMap<String, Option<Delivered>>) {
+        self.current = None;
+        self.pending = changes;
+    }
+
+    pub(super) fn finish(
+        &mut self,
+        id: &str,
+        changes: BTreeMap<String, Option<Delivered>>,
+        is_complete: bool,
+    ) {
+        changes.into_iter().for_each(|(path, next)| self.set(path, next));
+        self.pending.clear();
+        self.current = is_complete.then(|| id.into());
+        self.versions.retain(|(it, _)| it != id);
+        self.versions.insert(0, (id.into(), self.number));
+        self.versions.truncate(MAX_VERSIONS);
+    }
+
+    /// Records those changes of an interrupted delivery that have happened.
+    pub(super) fn recover<E>(
+        &mut self,
+        describe: impl Fn(&str) -> Result<Option<String>, E>,
+    ) -> Result<(), E> {
+        let contents = |it: Option<&Delivered>| it.map(|it| it.entry.contents.clone());
+        for (path, next) in core::mem::take(&mut self.pending) {
+            let found = describe(&path)?;
+            if found.is_none() {
+                // It may have been removed to make room, and must then be brought again.
+                self.set(path, None);
+            } else if found != contents(self.files.get(&path)) && found == contents(next.as_ref()) {
+                self.set(path, next);
+            }
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, path: String, next: Option<Delivered>) {
+        match next {
+            Some(next) => self.files.insert(path, next),
+            None => self.files.remove(&path),
+        };
+    }
+}

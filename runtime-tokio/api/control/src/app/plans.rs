@@ -1,0 +1,233 @@
+//! Gathers what the [review](quorate_core::apps::stack::plan) of a stack's next version needs.
+
+use std::collections::BTreeMap;
+
+use quorate_app_host::instances::{Instances, Refusal};
+use quorate_app_host::secrets::Secrets;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::awaits_first_version;
+use quorate_core::apps::record::View;
+use quorate_core::apps::stack::Stack;
+use quorate_core::apps::stack::plan::{self, Plan, Question, Situation, review};
+use quorate_core::apps::update::Trial;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::task;
+use quorate_stack::{ImageVolumes, Project, plan_of_earlier_release};
+use tokio::task::JoinSet;
+
+use super::artifacts::eligible_nodes;
+use super::stacks::{NewProject, stack_of};
+use super::{Apps, node_names};
+use crate::protocol::Failure;
+use crate::protocol::app::AppAnswer;
+use crate::protocol::deploy::ProjectDoc;
+
+impl Failure {
+    /// Returns the refusal of a deploy that needs answers.
+    #[must_use]
+    pub fn of_questions(all: &[Question]) -> Failure {
+        let message = format!("nothing was deployed, because {}", Question::refusal(all));
+        Failure::refused(message).with("questions", serde_json::json!(all))
+    }
+
+    /// Returns the questions behind such a refusal.
+    #[must_use]
+    pub fn questions(&self) -> Vec<Question> {
+        self.detail
+            .get("questions")
+            .and_then(|it| serde_json::from_value(it.clone()).ok())
+            .unwrap_or_default()
+    }
+}
+
+fn parts(definition: &mut Definition) -> Result<&mut Stack, Failure> {
+    let stack = definition.stack.as_mut();
+    let stack = stack.filter(|it| it.plan.as_ref().is_some_and(|it| it.format == plan::FORMAT));
+    stack.ok_or_else(|| {
+        Failure::usage("this command is from another version of Quorate than the node: upgrade it")
+    })
+}
+
+/// The plan of a version that is still on its way may yet be undone, so nothing can be compared with it.
+fn check_settled(view: &View, name: &Name) -> Result<(), Failure> {
+    let data = |it: &Definition| Some(it.stack.as_ref()?.plan.as_ref()?.data.clone());
+    let queued = view.deploys(name).filter(|it| !it.phase.is_over()).map(|it| &it.definition);
+    let mut versions = queued.chain(Trial::of(view, name).map(|it| &it.update.previous));
+    let current = view.app(name).and_then(|it| data(&it.definition));
+    match versions.all(|it| data(it) == current) {
+        true => Ok(()),
+        false => Err(Failure::refused(format!(
+            "a deploy of `{name}` that changes its mounts is in progress: try again when that has ended"
+        ))),
+    }
+}
+
+impl Apps<'_> {
+    pub(super) async fn send_project(&self, name: &Name) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let secret = stack_of(&view, name)?.project.as_str();
+        let mut project = None;
+        if self.load_secrets().await?.get(secret).is_some() {
+            let opened = Secrets::new(&self.hosted.node).open(secret).await;
+            project = Some(opened.map_err(|error| Failure::refused(error.to_string()))?);
+        }
+        let has_worked = self.has_worked(&view, name).await;
+        let is_stopped = view.app(name).is_some_and(|it| it.stopped);
+        self.send(AppAnswer::Project(ProjectDoc { project, has_worked, is_stopped })).await
+    }
+
+    /// Returns whether the volume has what the stack's definition says. A restored one has no deploys either.
+    async fn has_worked(&self, view: &View, name: &Name) -> bool {
+        let Ok(stack) = stack_of(view, name) else { return false };
+        let is_copied = stack.plan.as_ref().is_some_and(|it| it.take_over.is_some());
+        !awaits_first_version(view, name)
+            && (is_copied || !self.has_failed_take_over(view, name).await)
+    }
+
+    /// Pins a stack's images and completes its plan, or fails with its questions. Returns notes for the operator.
+    pub(super) async fn complete_plan(
+        &self,
+        view: &View,
+        definition: &mut Definition,
+        new: &NewProject<'_>,
+        dry_run: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let name = &definition.name.clone();
+        check_settled(view, name)?;
+        let mut view = view.clone();
+        view.assume_idle_nodes_are_up();
+        let eligible = eligible_nodes(view.clone(), definition);
+        let current = self.remembered(&view, name, &new.project).await?;
+        let notes = self.plan_data(&view, definition, new, current.as_ref()).await?;
+
+        let stack = parts(definition)?.clone();
+        let names = node_names(self.hosted).await?;
+        let proposed = stack.plan.as_ref().expect("it was checked");
+        let survey = |instances: Instances, node| {
+            let plan = proposed.clone();
+            async move { instances.survey(node, plan).await }
+        };
+        let mut found = self.ask_all(&view, survey).await?;
+        let nodes = view.nodes().into_iter().map(|it| (it, (names.node(it), found.remove(&it))));
+
+        let others = view.apps().filter(|(it, _)| *it != name);
+        let others = others
+            .filter_map(|(it, app)| Some((it, app.definition.stack.as_ref()?.plan.as_ref()?)));
+        let has_replicas =
+            definition.volume_image().is_some_and(|it| view.synced(name, it).is_some());
+        let runs_on = view.reports(name).find(|(_, it)| it.token.is_some()).map(|(node, _)| node);
+        let situation = Situation {
+            current: current.as_ref(),
+            was_removed: has_replicas && view.app(name).is_none(),
+            nodes: &nodes.collect(),
+            eligible: &eligible,
+            runs_on,
+            here: self.hosted.node.id(),
+            others: &others.collect::<Vec<_>>(),
+            deploy: new.deploy,
+            answers: &new.upload.answers,
+        };
+        let reviewed = review(&situation, &stack);
+
+        // A dry run has not uploaded the files. Without an answer here, the start compares them.
+        let mut questions = reviewed.as_ref().err().cloned().unwrap_or_default();
+        if let Some(node) = runs_on.filter(|_| !dry_run) {
+            let compared = self.instances()?.compare_files(
+                node,
+                definition.clone(),
+                new.upload.project.clone(),
+            );
+            questions.extend(compared.await.unwrap_or_default());
+        }
+        parts(definition)?.plan = reviewed.ok().filter(|_| questions.is_empty());
+        if questions.is_empty() { Ok(notes) } else { Err(Failure::of_questions(&questions)) }
+    }
+
+    /// Returns the version that works, with its plan.
+    async fn remembered(
+        &self,
+        view: &View,
+        name: &Name,
+        next: &Project,
+    ) -> Result<Option<Stack>, Failure> {
+        if !self.has_worked(view, name).await {
+            return Ok(None);
+        }
+        let mut stack = stack_of(view, name)?.clone();
+        if stack.plan.is_none() {
+            let project = self.open_project(&stack).await.ok();
+            let images = self.image_volumes(view, &stack).await?;
+            stack.plan = Some(plan_of_earlier_release(&stack, project.as_ref(), &images, next));
+        }
+        Ok(Some(stack))
+    }
+
+    /// Pins the images, and lists the data. Only an image tells whether its service has any.
+    async fn plan_data(
+        &self,
+        view: &View,
+        definition: &mut Definition,
+        new: &NewProject<'_>,
+        current: Option<&Stack>,
+    ) -> Result<Vec<String>, Failure> {
+        let written = parts(definition)?.services.clone();
+        let declared =
+            Plan { data: new.project.planned_data(&ImageVolumes::new()), ..Plan::default() };
+        for (name, service) in &mut parts(definition)?.services {
+            let had_data = current.iter().flat_map(|it| &it.plan).any(|it| it.has_data(name));
+            service.keeps_image &= had_data || declared.has_data(name);
+        }
+        let notes = self.pin(definition, new.upload.answers.pulls).await?;
+
+        // No node has had to pull an image that the file names by its digest.
+        let fetcher = eligible_nodes(view.clone(), definition).first().copied();
+        let stack = parts(definition)?;
+        let mut images = self.image_volumes(view, stack).await?;
+        for (name, service) in stack.services.iter().filter(|(it, _)| !images.contains_key(*it)) {
+            let Some(node) = fetcher else { break };
+            let fetched = self.instances()?.find_image(node, &service.image, true).await;
+            fetched.map_err(|why| {
+                Failure::refused(format!("the service `{name}` cannot get its image: {why}"))
+            })?;
+        }
+        if images.len() < stack.services.len() {
+            images = self.image_volumes(view, stack).await?;
+        }
+
+        let plan = stack.plan.as_mut().expect("it was checked");
+        plan.data = new.project.planned_data(&images);
+        for (name, service) in &mut stack.services {
+            service.keeps_image = written[name].keeps_image && plan.has_data(name);
+        }
+        definition.check().map_err(|why| Failure::usage(why.to_string()))?;
+        Ok(notes)
+    }
+
+    /// Returns the `VOLUME` paths of each service whose image some node has.
+    async fn image_volumes(&self, view: &View, stack: &Stack) -> Result<ImageVolumes, Failure> {
+        let ask = |instances: Instances, node| {
+            let images = stack.services.values().map(|it| it.image.clone()).collect();
+            async move { instances.image_volumes(node, images).await }
+        };
+        let known: ImageVolumes = self.ask_all(view, ask).await?.into_values().flatten().collect();
+        let services = stack.services.iter();
+        Ok(services
+            .filter_map(|(name, it)| Some((name.clone(), known.get(&it.image)?.clone())))
+            .collect())
+    }
+
+    /// Returns the answers of the nodes that give one.
+    async fn ask_all<T: Send + 'static, F: Future<Output = Result<T, Refusal>> + Send + 'static>(
+        &self,
+        view: &View,
+        ask: impl Fn(Instances, NodeId) -> F,
+    ) -> Result<BTreeMap<NodeId, T>, Failure> {
+        let mut all = JoinSet::new();
+        for node in view.nodes().into_iter().filter(|it| view.is_up(*it)) {
+            let answer = ask(self.instances()?.clone(), node);
+            all.spawn(task::boxed(async move { Some((node, answer.await.ok()?)) }));
+        }
+        Ok(all.join_all().await.into_iter().flatten().collect())
+    }
+}

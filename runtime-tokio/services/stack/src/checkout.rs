@@ -1,0 +1,112 @@
+//! The directory from which a project is deployed, and its repository.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// A project's directory.
+#[derive(Clone, Debug)]
+pub struct Checkout {
+    /// Its absolute path, without links.
+    pub directory: PathBuf,
+    /// The files that git tracks, if any is in that directory.
+    tracked: Option<BTreeSet<PathBuf>>,
+}
+
+impl Checkout {
+    /// Asks git about a directory.
+    #[must_use]
+    pub fn new(directory: PathBuf) -> Checkout {
+        let list = || {
+            let top = PathBuf::from(line(&directory, &["rev-parse", "--show-toplevel"])?);
+            let names = git(&top, &["ls-files", "-z", "--recurse-submodules"])?;
+            let names = names.split(|byte| *byte == 0).filter(|it| !it.is_empty());
+            Some(names.map(|it| top.join(OsStr::from_bytes(it))).collect())
+        };
+        let this = Checkout { tracked: list(), directory };
+        if this.tracks(&this.directory) { this } else { Checkout { tracked: None, ..this } }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn without_repository(directory: PathBuf) -> Checkout {
+        Checkout { directory, tracked: None }
+    }
+
+    pub(crate) fn is_repository(&self) -> bool {
+        self.tracked.is_some()
+    }
+
+    /// Returns whether every clone has a file, or a directory.
+    pub(crate) fn tracks(&self, path: &Path) -> bool {
+        let next = self.tracked.as_ref().and_then(|all| all.range(path.to_owned()..).next());
+        next.is_some_and(|it| it.starts_with(path))
+    }
+
+    /// Returns what identifies the directory. A path may be long, and has a user's name.
+    #[must_use]
+    pub fn id(&self) -> String {
+        fingerprint(self.directory.as_os_str().as_bytes())
+    }
+
+    /// Returns what its other clones have in common with it. A shallow one lacks the first commit, and the
+    /// original has no origin.
+    #[must_use]
+    pub fn repository_ids(&self) -> Vec<String> {
+        let ask = |words: &[&str]| line(&self.directory, words).filter(|_| self.is_repository());
+        let inside = ask(&["rev-parse", "--show-prefix"]).unwrap_or_default();
+        // The host, the user and the protocol depend on who has cloned it.
+        let origin = ask(&["config", "remote.origin.url"]).map(|url| {
+            let url = url.trim_end_matches('/').trim_end_matches(".git");
+            url.rsplit(['/', ':']).take(2).collect::<Vec<_>>().join("/")
+        });
+        let ids = [ask(&["rev-list", "--max-parents=0", "HEAD"]), origin].into_iter().flatten();
+        ids.map(|it| fingerprint(format!("{it}\n{inside}").as_bytes())).collect()
+    }
+
+    /// Returns the absolute form of a path as a Compose file would give it.
+    pub(crate) fn absolute(&self, path: impl AsRef<Path>) -> PathBuf {
+        let mut result = PathBuf::new();
+        for part in self.directory.join(path).components() {
+            match part {
+                Component::ParentDir => drop(result.pop()),
+                part => result.push(part),
+            }
+        }
+        result
+    }
+
+    /// Returns the place of an absolute path that is at most `levels` above the directory, and that path
+    /// relative to the Compose file.
+    pub(crate) fn place(&self, path: &Path, levels: usize) -> Option<(String, String)> {
+        let mut ancestors = self.directory.ancestors().enumerate().filter(|(up, _)| *up <= levels);
+        let (up, below) = ancestors.find_map(|(up, it)| Some((up, path.strip_prefix(it).ok()?)))?;
+        let top = if up == 0 { "project".to_owned() } else { format!("parent-{up}") };
+        let start = if up == 0 { "./".to_owned() } else { "../".repeat(up) };
+        let below = below.to_string_lossy();
+        let place = format!("{top}/{below}").trim_end_matches('/').to_owned();
+        Some((place, start + &below))
+    }
+
+    /// Returns the name by which every checkout knows a file.
+    pub(crate) fn name_of(&self, path: impl AsRef<Path>) -> String {
+        let path = self.absolute(path);
+        path.strip_prefix(&self.directory).unwrap_or(&path).to_string_lossy().into_owned()
+    }
+}
+
+fn fingerprint(bytes: &[u8]) -> String {
+    blake3::hash(bytes).to_hex()[..12].to_owned()
+}
+
+/// Returns `None` without git or a repository, neither of which a deploy needs.
+fn git(directory: &Path, words: &[&str]) -> Option<Vec<u8>> {
+    let mut command = Command::new("git");
+    command.arg("--no-optional-locks").args(words).current_dir(directory).stdin(Stdio::null());
+    command.output().ok().filter(|it| it.status.success()).map(|it| it.stdout)
+}
+
+fn line(directory: &Path, words: &[&str]) -> Option<String> {
+    Some(String::from_utf8(git(directory, words)?).ok()?.trim_end_matches('\n').to_owned())
+}
