@@ -59,7 +59,10 @@ fn named(mut sentence: String, id: &str, name: &str) -> String {
     let end = [id, digits(id)].into_iter().find_map(|id| {
         let ends = sentence.match_indices(id).map(|(at, _)| at + id.len());
         ends.into_iter().find(|end| {
-            !sentence[*end..].starts_with(char::is_alphanumeric)
+            // An ID may be a part of another name, such as a container's.
+            let is_in_word = |it: char| it.is_alphanumeric() || ['-', '_'].contains(&it);
+            !sentence[*end..].starts_with(is_in_word)
+                && !sentence[..*end - id.len()].ends_with(is_in_word)
                 && !ends_in_command(&sentence[..*end])
         })
     });
@@ -105,6 +108,7 @@ mod tests {
             "run `quorate cluster recover --without 0123456789`",
             "run: quorate cluster add 0123456789",
             "01234567890 is away",
+            "the network quorate-dns-0123456789_default is in use",
             "`ada` is the name of 0123456789abcdef",
         ] {
             assert_eq!(ada(other), other);
