@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of new lines that one poll shows.
 const MAX_NEW_LINES: usize = 200;
+/// Maximum size of the program's output that a deploy shows, in bytes.
+const MAX_SHOWN_BYTES: usize = 64 << 10;
 /// Number of lines of the log in the report of a failure.
 const LAST_LINES: usize = 20;
 
@@ -47,6 +49,7 @@ impl Apps<'_> {
         let number =
             number.or_else(|| view.active_deploy(name).map(|_| latest_number(&view, name)));
         let mut shown = BTreeMap::<Source, ProgramOutput>::new();
+        let mut bytes_left = MAX_SHOWN_BYTES;
         let mut last = String::new();
         loop {
             let view = self.view_after_change().await?;
@@ -63,7 +66,7 @@ impl Apps<'_> {
             let deploy = view.deploys(name).find(|it| it.number == number).ok_or_else(|| {
                 Failure::not_found(format!("`{name}` has no deploy {number}, or no longer has it"))
             })?;
-            self.send_output(&view, deploy, &mut shown).await?;
+            self.send_output(&view, deploy, &mut shown, &mut bytes_left).await?;
             let Some(step) = step(&view, deploy) else {
                 let mut doc = describe_deploy(&view, deploy);
                 doc.urls = status.deployment.urls;
@@ -91,6 +94,7 @@ impl Apps<'_> {
         view: &View,
         deploy: &Deploy,
         shown: &mut BTreeMap<Source, ProgramOutput>,
+        bytes_left: &mut usize,
     ) -> Result<(), Failure> {
         let name = &deploy.definition.name;
         let (Phase::Starting, Some(started_ms), Some(app)) =
@@ -104,12 +108,20 @@ impl Apps<'_> {
         let sources: Vec<Source> = sources.collect();
         let until = Instant::now() + LOG_TIMEOUT;
         for source in sources.into_iter().take_while(|_| Instant::now() < until) {
+            let is_program = source.1.is_none();
+            if is_program && *bytes_left == 0 {
+                continue;
+            }
             let Some(output) = self.read_log(name, source, MAX_NEW_LINES).await else { continue };
             let output = output.whole().after(started_ms);
             let new = output.since(shown.entry(source).or_default());
             shown.insert(source, output);
             if !new.text.is_empty() {
-                self.send_lines(source.0, new, None).await?;
+                *bytes_left =
+                    bytes_left.saturating_sub(if is_program { new.text.len() } else { 0 });
+                let note = (is_program && *bytes_left == 0)
+                    .then(|| format!("`quorate app logs {name}` has the rest of its output"));
+                self.send_lines(source.0, new, note).await?;
             }
         }
         Ok(())
