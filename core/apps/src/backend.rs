@@ -15,6 +15,8 @@
 //! ```
 
 mod mount;
+#[doc(hidden)]
+pub mod retention;
 
 use alloc::format;
 use alloc::string::String;

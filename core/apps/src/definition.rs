@@ -194,7 +194,8 @@ pub struct Definition {
     /// The time allowed for the program to become ready.
     #[serde(default = "start_within")]
     pub start_within: Span,
-    /// The time allowed for the program to exit after it is asked to stop.
+    /// The time allowed for the program to exit after it is asked to stop. It is extended while the program
+    /// writes to a disk.
     #[serde(default = "stop_within")]
     pub stop_within: Span,
     /// How this version is tried when it replaces another, and rolled back if it fails.
@@ -364,8 +365,9 @@ fn start_within() -> Span {
     Span(START_WITHIN_MS)
 }
 
+/// As under systemd.
 fn stop_within() -> Span {
-    Span(10_000)
+    Span(90_000)
 }
 
 fn one() -> u32 {

@@ -44,6 +44,9 @@ use crate::words::{Id, Mode, Name};
 
 /// The priority with which the first node of a placement table campaigns for a singleton's lock.
 pub const FIRST: u8 = u8::MAX;
+/// The priority of a standby that has [obstacles](View::obstacles). It is not [`FIRST`], so no program gives way to it, and it
+/// does not follow the table, so the standby keeps its report while the placer reacts.
+pub(crate) const OBSTRUCTED: u8 = 1;
 
 /// The desired state of an application on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -302,7 +302,7 @@ mod tests {
         let released = concat!(
             r#"{"name":"shop","mode":"singleton","run":["x"],"ready":"started","#,
             r#""check":{"every":"5s","within":"2s","failures":3},"ttl":"5s","start_within":"1m","#,
-            r#""stop_within":"10s","place":{},"size":1,"database":{"main":{"path":"a","copies":2}}}"#
+            r#""stop_within":"90s","place":{},"size":1,"database":{"main":{"path":"a","copies":2}}}"#
         );
         assert_eq!(encoded, released);
     }

@@ -11,6 +11,7 @@
 mod disks;
 mod failovers;
 mod followers;
+mod machines;
 mod operator;
 mod promotions;
 mod registry;
@@ -27,7 +28,7 @@ use quorate_sim::{Plan, Rng, scenarios};
 use crate::fuzz::{Case, Check, Functions, repeated};
 use world::{Checked, World};
 
-pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "supervisors", Functions;
+pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "supervisors", Functions;
     supervisor_disks "the disk of a primary or a standby hangs, is slow or is full, or its links fail" [];
     supervisor_replicas "replicas fail, are lost, migrated, restored, drained, added and removed" [];
     supervisor_stops "leases end, and programs are moved and nodes shut down while their last commits are slow" [];
@@ -37,6 +38,7 @@ pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "supervisors", Functions;
     supervisor_witnesses "zones with a witness lose a site, a link or their disks" [];
     supervisor_followers "a standby zone's nodes and files fail, and its primary zone shuts down" [];
     supervisor_services "zones share services, and answer requests that are wrong or too many" [];
+    supervisor_machines "standbys lack what the program needs, and containers are stopped and kept" [];
 };
 
 /// Lists drills as checks.
@@ -91,4 +93,8 @@ fn supervisor_followers(seed: u64) -> (Functions, Plan<Case>) {
 
 fn supervisor_services(seed: u64) -> (Functions, Plan<Case>) {
     one_of(seed, services::DRILLS)
+}
+
+fn supervisor_machines(seed: u64) -> (Functions, Plan<Case>) {
+    one_of(seed, machines::DRILLS)
 }

@@ -135,7 +135,7 @@ class Docker(Case):
         self.site.stop_program()
         for machine in self.lan.machines:
             self.await_clean(machine)
-            self.assertEqual(run(*self.site.client(machine), "ps", "--all", "--quiet"), "")
+            self.assertEqual(run(*self.site.client(machine), "ps", "--quiet"), "")
 
     def test_a_container_of_root_fails_over(self) -> None:
         self.build_image()

@@ -49,8 +49,8 @@ pub(crate) struct Instance {
     campaign_mode: Mode,
     /// The databases for which the node campaigns.
     known_databases: BTreeMap<Name, Database>,
-    /// Until when this standby leaves the lock to the primary, after the databases have changed.
-    defers_until: Option<Time>,
+    /// Until when this standby leaves the lock to which primary, after the databases have changed.
+    defers_until: Option<(Time, quorate_machine::NodeId)>,
     /// The build number that the instance is starting or last started.
     build: u64,
     definition: Arc<Definition>,
@@ -186,8 +186,9 @@ impl Instance {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
+        let defers_until = self.defers_until.map(|(until, _)| until);
         let first =
-            earliest(self.activation.deadline(), earliest(self.health.until(), self.defers_until));
+            earliest(self.activation.deadline(), earliest(self.health.until(), defers_until));
         let is_standby = self.report.as_ref().is_some_and(|it| it.state == State::StandingBy);
         let first = earliest(first, self.failure_expires.filter(|_| is_standby));
         let first = earliest(first, self.stop.as_ref().and_then(|it| it.retry_at));
@@ -205,12 +206,12 @@ impl Instance {
         self.probation.take_if(|until| *until <= now);
         self.failure_expires.take_if(|at| *at <= now);
         let latest = here.view.app(here.name).map(|app| app.build);
-        self.defers_until.take_if(|until| {
+        self.defers_until.take_if(|(until, primary)| {
             let is_retaken = here
                 .view
                 .reports(here.name)
                 .any(|(_, it)| it.token.is_some() && Some(it.build) == latest);
-            *until <= now || is_retaken || here.stopping
+            *until <= now || is_retaken || here.stopping || !here.view.is_running(*primary)
         });
         let failure = latest.and_then(|it| Some((it, failed_on(here.view, here.name, it)?)));
         // A node that restarts from an old copy of the registry goes back to an earlier build. Another
@@ -264,7 +265,12 @@ impl Instance {
             LockState::Candidate { .. } | LockState::Behind { .. } => Now::Standing,
             LockState::Aside | LockState::Leaving => Now::Apart,
         };
-        duty(here.view, here.name, here.cx.me, now)
+        match duty(here.view, here.name, here.cx.me, now) {
+            Duty::Run { priority, renews } if now != Now::AtWork && !self.obstacles.is_empty() => {
+                Duty::Run { priority: priority.min(crate::duty::OBSTRUCTED), renews }
+            }
+            duty => duty,
+        }
     }
 
     fn run_hooks(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {
@@ -528,7 +534,7 @@ impl Instance {
             .max()
             .filter(|(_, node)| *node != here.cx.me && view.is_up(*node));
         self.defers_until =
-            primary.map(|_| here.cx.now.after_ms(definition.stop_within.0 + RETAKE_MS));
+            primary.map(|(_, it)| (here.cx.now.after_ms(definition.stop_within.0 + RETAKE_MS), it));
         self.leave(here);
         self.defers_until.is_some() || self.lock != LockState::Aside
     }
@@ -640,8 +646,11 @@ impl Instance {
             return;
         }
         self.check_error = answer.clone().err();
+        // A restart would start a container that someone has stopped, perhaps to copy its files.
+        let is_excused = self.services.iter().any(Status::is_stopped);
         // During the start a failed check only explains the wait.
         if self.activation.is_up()
+            && !is_excused
             && self.health.asked(answer.is_ok(), self.definition.check.failures)
             && let Err(why) = answer
         {
@@ -729,6 +738,7 @@ impl Instance {
                         self.ring.serve(here.cx.now, token);
                     }
                     self.health.is_ready(here.cx.now);
+                    self.obstacles.clear();
                     let probation_ms = self.health.probation_ms(&self.definition);
                     self.probation = (probation_ms > 0).then(|| here.cx.now.after_ms(probation_ms));
                     self.check_error = None;

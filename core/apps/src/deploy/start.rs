@@ -18,6 +18,8 @@ use crate::words::{Id, Mode, Span, Wrong};
 
 /// The part of `http.hold` that is left for the previous version to start again, in milliseconds.
 const RESTART_MS: u64 = 5_000;
+/// The most of `http.hold` that is set aside for a stop, in milliseconds. Few programs use all of `stop_within`.
+const USUAL_STOP_MS: u64 = 10_000;
 /// A version is never given up sooner than this for the sake of held requests, in milliseconds.
 const MIN_READY_MS: u64 = 10_000;
 /// The time that each instance adds to a trial's `within`, beyond its `start_within`, in milliseconds.
@@ -234,7 +236,8 @@ fn free_nodes(view: &View, cluster: &View, next: &Definition) -> usize {
 /// the ingress holds meanwhile. A definition that allows more than the default time is taken at its word.
 fn time_to_be_ready(definition: &Definition) -> Option<Span> {
     let Definition { start_within, stop_within, http, .. } = definition;
-    let left_ms = http.as_ref()?.hold.0.saturating_sub(stop_within.0 + RESTART_MS);
+    let left_ms =
+        http.as_ref()?.hold.0.saturating_sub(stop_within.0.min(USUAL_STOP_MS) + RESTART_MS);
     let is_slow = start_within.0 > crate::definition::START_WITHIN_MS;
     (!is_slow && (MIN_READY_MS..start_within.0).contains(&left_ms)).then_some(Span(left_ms))
 }

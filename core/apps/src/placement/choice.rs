@@ -47,6 +47,11 @@ impl Choice<'_> {
         report.is_some_and(Report::is_at_work)
     }
 
+    /// Returns whether node `at` reports that the program could not start there.
+    fn is_obstructed(&self, at: usize) -> bool {
+        !self.planner.view.obstacles(self.name, self.planner.nodes[at].id).is_empty()
+    }
+
     fn is_requested(&self, at: usize) -> bool {
         self.requested_node == Some(self.planner.nodes[at].id)
     }
@@ -61,7 +66,7 @@ impl Choice<'_> {
             (0..self.scores.len()).find(|at| self.is_requested(*at) && self.stable_score(*at) > 0);
         let can_move =
             self.planner.holder(self.name) == Some(from) && self.stable_score(to) > GIVEN_UP / 2;
-        let can_move = can_move && requested.is_none_or(|requested| requested == to);
+        let can_move = can_move && !self.is_obstructed(to) && requested.is_none_or(|it| it == to);
         can_move.then(|| vec![to])
     }
 
@@ -71,6 +76,10 @@ impl Choice<'_> {
             best.into_iter().partition(|at| self.current.contains(at));
         let (mut chosen, mut others) = (here, VecDeque::from(others));
         chosen.truncate(slots);
+        // A program that runs is never stopped for a node on which it could not start.
+        if self.current.iter().any(|at| self.runs(*at)) {
+            others.retain(|at| !self.is_obstructed(*at));
+        }
         // Move instances off ineligible nodes, as far as other nodes and the allowance permit.
         for at in self.current.iter().copied().filter(|at| self.scores[*at].is_none()) {
             if chosen.len() >= slots {

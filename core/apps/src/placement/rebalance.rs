@@ -60,7 +60,9 @@ impl Planner<'_> {
         rules.requested_node = None;
         let score = |at| self.score(&rules, at, at == from, &mut |_, _| {}).map(|it| it.stable);
         let Some(current) = score(from) else { return from };
-        let suitable = (0..self.nodes.len()).filter(|at| score(*at) >= Some(current));
+        let can_start = |at: &usize| self.view.obstacles(name, self.nodes[*at].id).is_empty();
+        let suitable =
+            (0..self.nodes.len()).filter(can_start).filter(|at| score(*at) >= Some(current));
         suitable.min_by_key(|at| (self.nodes[*at].load, *at != from)).unwrap_or(from)
     }
 }

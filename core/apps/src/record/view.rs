@@ -238,6 +238,14 @@ impl View {
         self.reports.get(name)?.get(&node)
     }
 
+    /// Returns why a standby reports that the program could not start there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn obstacles(&self, name: &Name, node: NodeId) -> &[String] {
+        let details = self.report(name, node).and_then(|it| it.details.as_ref());
+        details.map_or(&[], |it| &it.obstacles)
+    }
+
     /// Returns a database's in-sync set, or `None` if its program has never run.
     #[must_use]
     pub fn synced(&self, name: &Name, database: &Name) -> Option<&Synced> {

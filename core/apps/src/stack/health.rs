@@ -34,6 +34,8 @@ pub enum State {
     Starting,
     /// It runs, and fails its health check.
     Unhealthy,
+    /// It was stopped through the engine, as by a backup service, and stays so until it is started there.
+    Stopped,
     /// It has exited, and will be restarted.
     Restarting,
     /// It has exited with another code than 0, and is not restarted.
@@ -47,6 +49,7 @@ impl fmt::Display for State {
             State::Running => "running",
             State::Starting => "starting",
             State::Unhealthy => "unhealthy",
+            State::Stopped => "stopped",
             State::Restarting => "restarting",
             State::Failed => "failed",
         })
@@ -74,6 +77,10 @@ impl Status {
         Status { service, state, restarts, code }
     }
 
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.state == State::Stopped
+    }
+
     /// Describes what is wrong with it, unless it is working or only starting.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
@@ -81,6 +88,9 @@ impl Status {
         let what = match self.state {
             State::Completed | State::Running | State::Starting => return None,
             State::Unhealthy => "fails its health check".into(),
+            State::Stopped => format!(
+                "was stopped through the engine: `quorate app restart` with `--service {service}` starts it"
+            ),
             State::Restarting => format!("has exited with code {code}, and is being restarted"),
             State::Failed => format!("has exited with code {code}"),
         };
@@ -177,7 +187,9 @@ impl Judge {
             // After a failover all services are starting, whether or not they count.
             let is_patient = self.earlier.is_none() || counted.iter().any(may_need);
             let most = if is_patient { MAX_PATIENT_RESTARTS } else { MAX_RESTARTS };
-            if *state == State::Restarting && *restarts >= most {
+            // Starting the stack again would also begin a database's recovery again.
+            let may_recover = self.earlier.is_none() && all.iter().any(is_alive_beside(container));
+            if *state == State::Restarting && *restarts >= most && !may_recover {
                 let why = format!("the service `{service}` keeps exiting, last with code {code}");
                 return Verdict::Broken(why);
             }
@@ -206,6 +218,13 @@ impl Judge {
             }
             verdict => verdict,
         }
+    }
+}
+
+fn is_alive_beside(container: &Container) -> impl Fn(&Container) -> bool {
+    |other| {
+        other.status.service != container.status.service
+            && [State::Running, State::Starting, State::Unhealthy].contains(&other.status.state)
     }
 }
 

@@ -1,6 +1,9 @@
 //! When a service's container is started again. The engine's own restart policy is always off, because it
 //! would start containers without a lease.
 
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use quorate_machine::Time;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +38,38 @@ impl Policy {
             _ => Policy::Never,
         }
     }
+}
+
+/// The label with a container's [`Shutdown`], in JSON. The container outlives the file that describes it.
+#[doc(hidden)]
+pub const SHUTDOWN_LABEL: &str = "quorate.shutdown";
+
+/// How a service's container is stopped.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Shutdown {
+    /// Its `stop_grace_period`.
+    pub period_ms: Option<u64>,
+    /// Its `pre_stop` hooks.
+    pub hooks: Vec<Hook>,
+}
+
+/// A command that runs in a container, with the keys that Compose has for it.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hook {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// Empty for the container's.
+    pub user: String,
+    /// Whether it has all capabilities.
+    pub privileged: bool,
+    /// Empty for the container's.
+    pub working_dir: String,
+    /// Further variables.
+    pub environment: alloc::collections::BTreeMap<String, Option<String>>,
 }
 
 /// What to do about a container that has exited.

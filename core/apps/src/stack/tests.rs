@@ -100,6 +100,14 @@ fn a_failover_waits_only_for_the_web_service() {
 }
 
 #[test]
+fn a_failover_waits_for_a_web_service_that_exits_while_its_database_recovers() {
+    let mut judge = Judge::new(Some("web".into()), None);
+    let beside = |db| [container("db", db, 0), container("web", State::Restarting, 40)];
+    assert!(matches!(judge.at_start(&beside(State::Unhealthy)), Verdict::Pending(_)));
+    assert!(matches!(judge.at_start(&beside(State::Failed)), Verdict::Broken(_)));
+}
+
+#[test]
 fn a_deploy_is_judged_by_its_own_containers() {
     let judge = |earlier: &[&str]| {
         Judge::new(Some("web".into()), Some(earlier.iter().map(ToString::to_string).collect()))

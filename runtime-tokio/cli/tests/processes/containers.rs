@@ -249,7 +249,7 @@ async fn a_container_runs_and_ends_as_a_program_does() {
     node.until_shop("stopped", |shop| shop["state"] == "stopped").await;
     let state = engine.state();
     assert!(
-        state.requests[0].ends_with("/stop?t=7") && state.containers.is_empty(),
+        state.requests[0].ends_with("/stop?t=70") && state.containers.is_empty(),
         "{:?}",
         state.requests
     );

@@ -1,7 +1,8 @@
-//! Runs a container through its engine's API. The container is created for each run and removed
-//! afterwards, so only data in its mounts persists.
+//! The engine's requests about one container: a `program`'s, or that of a command beside it.
 
-use std::io::{self, Write};
+pub(super) mod program;
+
+use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,15 +11,13 @@ use quorate_core::apps::backend::{Device, Port};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::image::unpinned;
 use quorate_core::apps::process::Limits;
-use quorate_runtime_tokio::task;
 use serde_json::{Value as Json, json};
-use tokio::time::{sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::sleep;
 
 use super::engine::{Engine, EngineResponse};
 use super::errors::ContainerError;
 use super::limits::CPU_PERIOD_US;
-use super::{BackendError, ExternalWorkload, container_gate, images};
+use super::{Variables, images};
 use crate::command::Failure;
 use crate::redaction::{Redactor, Tail};
 
@@ -26,8 +25,6 @@ use crate::redaction::{Redactor, Tail};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before a removal is retried when the engine has not finished stopping the container.
 const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Maximum time to wait for the remaining output of a container that has exited.
-const OUTPUT_DRAIN_TIME: Duration = Duration::from_millis(300);
 /// Size of the header of each output frame: the stream number, three zeros, and the length.
 const HEADER_BYTES: usize = 8;
 /// The networks that every engine has.
@@ -41,7 +38,6 @@ pub(super) struct Container<'a> {
     /// The container's name in the engine.
     pub(super) name: String,
     pub(super) engine: Engine,
-    output: Option<AbortOnDropHandle<()>>,
 }
 
 impl<'a> Container<'a> {
@@ -50,7 +46,7 @@ impl<'a> Container<'a> {
         let node = definition.env.get("QUORATE_NODE").and_then(|id| id.get(..10)).unwrap_or("");
         let name = format!("quorate-{}-{node}", definition.name);
         let image = definition.image.as_deref().unwrap_or_default();
-        Ok(Container { definition, image, name, engine: Engine::find()?, output: None })
+        Ok(Container { definition, image, name, engine: Engine::find()? })
     }
 
     pub(super) fn path(&self, what: &str) -> String {
@@ -203,22 +199,6 @@ impl<'a> Container<'a> {
         }
     }
 
-    /// Forwards the container's output to stdout.
-    fn follow(&mut self) {
-        let path = self.path("/logs?follow=true&stdout=true&stderr=true");
-        let engine = self.engine.clone();
-        self.output = Some(AbortOnDropHandle::new(task::spawn(async move {
-            // Podman responds only once there is output.
-            let Ok(mut response) = engine.request(Method::GET, &path, None).await else { return };
-            let mut left = Vec::new();
-            while let Ok(Some(piece)) = response.next_chunk().await {
-                left.extend_from_slice(&piece);
-                let taken = forward_frames(&left, &mut io::stdout());
-                left.drain(..taken);
-            }
-        })));
-    }
-
     /// Fails if the container could not or must not be started. Returns the engine's name for its image.
     pub(super) async fn prepare(&self) -> Result<String, ContainerError> {
         let image = self.engine_name().await?;
@@ -241,12 +221,6 @@ impl<'a> Container<'a> {
         Ok(())
     }
 
-    async fn drain_output(&mut self) {
-        if let Some(output) = self.output.take() {
-            let _ = timeout(OUTPUT_DRAIN_TIME, output).await;
-        }
-    }
-
     /// Removes the containers of the program's commands. Podman keeps a container while another shares
     /// its network.
     async fn remove_commands(&self) -> Result<(), ContainerError> {
@@ -254,7 +228,8 @@ impl<'a> Container<'a> {
         let all = all.json().await?;
         let is_own = |it: &&Json| it["Labels"][COMMAND_LABEL] == self.name.as_str();
         let own = all.as_array().into_iter().flatten().filter(is_own);
-        for id in own.filter_map(|it| it["Id"].as_str()) {
+        let ids: Vec<&str> = own.filter_map(|it| it["Id"].as_str()).collect();
+        for id in ids {
             let kill = format!("/containers/{id}/kill?signal=KILL");
             self.engine.request(Method::POST, &kill, None).await?;
             let remove = format!("/containers/{id}?force=true&v=true");
@@ -263,8 +238,14 @@ impl<'a> Container<'a> {
         Ok(())
     }
 
-    async fn remove(&mut self) {
-        self.drain_output().await;
+    /// Kills and removes it.
+    pub(super) async fn destroy(&self) {
+        // Kill first, because a removal may wait for the container to stop.
+        let _ = self.engine.request(Method::POST, &self.path("/kill?signal=KILL"), None).await;
+        self.remove().await;
+    }
+
+    pub(super) async fn remove(&self) {
         loop {
             let removed =
                 self.engine.request(Method::DELETE, &self.path("?force=true&v=true"), None).await;
@@ -282,89 +263,42 @@ impl<'a> Container<'a> {
     }
 }
 
-impl ExternalWorkload for Container<'_> {
-    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), BackendError> {
-        let image = self.prepare().await?;
-        begins()?;
-        self.remove().await;
-        let mut request = self.create_request(&image);
-        if self.definition.needs_commit_gate() {
-            let path = format!("/images/{image}/json");
-            let found = self.engine.request(Method::GET, &path, None).await?;
-            if !found.status.is_success() {
-                return Err(self.creation_error(found).await.into());
-            }
-            container_gate::add(&mut request, self.definition, &found.json().await?["Config"])?;
-        }
-        self.create(&request).await?;
-        self.start_created().await?;
-        self.follow();
-        Ok(())
-    }
-
-    async fn ended(&mut self) -> u8 {
-        let code = loop {
-            let waited = self.engine.request(Method::POST, &self.path("/wait"), None).await;
-            if let Ok(answer) = waited {
-                // The container was removed externally.
-                if answer.status == StatusCode::NOT_FOUND {
-                    break 137;
-                }
-                if let Some(code) =
-                    answer.json().await.ok().and_then(|ended| ended["StatusCode"].as_u64())
-                {
-                    break u8::try_from(code).unwrap_or(u8::MAX);
-                }
-            }
-            // The engine may be restarting.
-            sleep(RETRY_DELAY).await;
-        };
-        self.drain_output().await;
-        code
-    }
-
-    async fn stop(&mut self) -> Result<(), BackendError> {
-        let limit_s = super::stop_limit(self.definition).0.div_ceil(1_000);
-        let path = self.path(&format!("/stop?t={limit_s}"));
-        let stopped = self.engine.request(Method::POST, &path, None).await?;
-        // The container may already have exited or been removed.
-        let is_over = stopped.status.is_redirection() || stopped.status == StatusCode::NOT_FOUND;
-        if !stopped.status.is_success() && !is_over {
-            return Err(stopped.error().await.into());
-        }
-        self.drain_output().await;
-        Ok(())
-    }
-
-    async fn discard(&mut self) {
-        self.remove().await;
-    }
-
-    async fn kill(&mut self) {
-        // Kill first, because a removal may wait for the container to stop.
-        let _ = self.engine.request(Method::POST, &self.path("/kill?signal=KILL"), None).await;
-        self.remove().await;
-    }
-}
-
 /// Runs a health check in the container `name`: `command`, or else the image's own.
 pub(super) async fn exec(
     engine: &Engine,
     name: &str,
     command: &[String],
+    env: &Variables,
+    secrets: &Redactor,
+) -> Result<(), ContainerError> {
+    let command = match command {
+        [] => {
+            let found =
+                engine.request(Method::GET, &format!("/containers/{name}/json"), None).await?;
+            if !found.status.is_success() {
+                return Err(found.error().await.into());
+            }
+            health_command(&found.json().await?)?
+        }
+        command => json!(command),
+    };
+    let env: Vec<String> = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    exec_with(engine, name, json!({ "Cmd": command, "Env": env }), secrets).await
+}
+
+/// Runs the command that `exec` describes in the container `name`.
+pub(super) async fn exec_with(
+    engine: &Engine,
+    name: &str,
+    mut exec: Json,
     secrets: &Redactor,
 ) -> Result<(), ContainerError> {
     let call = async |method, path: String, body: Option<Json>| {
         let response = engine.request(method, &path, body.as_ref()).await?;
         if response.status.is_success() { Ok(response) } else { Err(response.error().await) }
     };
-    let command = match command {
-        [] => health_command(
-            &call(Method::GET, format!("/containers/{name}/json"), None).await?.json().await?,
-        )?,
-        command => json!(command),
-    };
-    let exec = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
+    exec["AttachStdout"] = json!(true);
+    exec["AttachStderr"] = json!(true);
     let exec =
         call(Method::POST, format!("/containers/{name}/exec"), Some(exec)).await?.json().await?;
     let id = exec["Id"].as_str().unwrap_or_default();

@@ -14,7 +14,7 @@ use super::errors::ContainerError;
 use super::wrapper::{self, SOCKET, WRAPPER};
 
 /// The directory in the container that has the wrapper and the watchdog's socket.
-const INSIDE: &str = "/.quorate";
+pub(super) const INSIDE: &str = "/.quorate";
 /// The prefix of the environment variables with the databases' paths.
 const DATABASE: &str = "QUORATE_DATABASE_";
 /// The same for replicated directories.

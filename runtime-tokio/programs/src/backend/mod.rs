@@ -34,10 +34,13 @@ mod engine;
 pub mod errors;
 pub mod images;
 mod journal;
+pub mod kept;
+mod lease;
 pub(crate) mod limits;
 pub mod meter;
 pub mod owner;
 mod process;
+pub(crate) mod saving;
 pub mod side;
 pub mod stack;
 mod unit;
@@ -56,15 +59,17 @@ use std::process::{Command, ExitCode};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{dup2_stdin, getppid};
+use quorate_core::apps::activation::stop::EXTENSION_FACTOR;
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::stack::Stack;
-use quorate_core::apps::words::Span;
+use quorate_core::apps::words::{Name, Span};
 use quorate_platform::process::{set_name, signal_on_parent_death};
 use quorate_platform::users::{self, Account};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
+use self::container::program::Program;
 use self::errors::{ContainerError, UnitError, UserError};
 use crate::host_name;
 use crate::redaction::Redactor;
@@ -148,9 +153,9 @@ trait ExternalWorkload {
     async fn ended(&mut self) -> u8;
     /// Stops the workload gracefully and waits until it has stopped.
     async fn stop(&mut self) -> Result<(), BackendError>;
-    /// Removes the remains of a workload that has exited or was stopped.
+    /// Cleans up after a workload that has exited or was stopped.
     async fn discard(&mut self) {}
-    /// Kills the workload and waits until it is completely gone.
+    /// Kills the workload and waits until none of its processes is left.
     async fn kill(&mut self);
 }
 
@@ -183,7 +188,7 @@ pub fn kill_margin_ns(env: &Variables) -> u64 {
 fn stop_limit(definition: &Definition) -> Span {
     const TWENTY_DAYS_MS: u64 = 20 * 24 * 3_600_000;
     match definition.database.is_empty() {
-        true => definition.stop_within,
+        true => Span(definition.stop_within.0.saturating_mul(EXTENSION_FACTOR)),
         false => Span(TWENTY_DAYS_MS),
     }
 }
@@ -221,7 +226,8 @@ pub(crate) async fn exec_in_container(
     secrets: &Redactor,
 ) -> Result<(), ContainerError> {
     let container = container::Container::new(definition)?;
-    container::exec(&container.engine, &container.name, command, secrets).await
+    let env = lease::variables(definition);
+    container::exec(&container.engine, &container.name, command, &env, secrets).await
 }
 
 /// Checks, without starting it, that this machine has a program's unit or image.
@@ -231,6 +237,25 @@ pub async fn inspect(definition: &Definition) -> Result<(), BackendError> {
         Backend::Container(_) => Ok(container::Container::new(definition)?.inspect().await?),
         Backend::Process(_) => Ok(()),
     }
+}
+
+/// Removes the stopped containers that `app` has on the node with this ID.
+pub async fn remove_kept(
+    record: &kept::Record,
+    app: &Name,
+    node: &str,
+) -> Result<(), BackendError> {
+    let Some(kept) = kept::read(&record.folder) else { return Ok(()) };
+    if kept.is_stack {
+        let stack = stack::Stack::new(app, node, &record.folder)?;
+        stack.remove_all().await?;
+    } else {
+        let mut definition = Definition::new(app.clone(), Vec::new());
+        definition.env.insert("QUORATE_NODE".to_owned(), node.to_owned());
+        let container = container::Container::new(&definition)?;
+        container.remove().await;
+    }
+    Ok(record.clear()?)
 }
 
 /// Looks up a user of this machine by name or ID.
@@ -339,12 +364,12 @@ fn run_proxy(task: &Task, guard: i32) -> ExitCode {
                 supervise(task, guard, unit::Unit::new(unit, &task.definition)).await
             }
             _ if task.definition.stack.is_some() => {
-                supervise(task, guard, stack::Proxied::new(task.stack()?)).await
+                supervise(task, guard, stack::Proxied::new(task.stack()?, &task.definition)).await
             }
             _ if let Some(commands) = &task.definition.backend => {
                 supervise(task, guard, custom::Custom(&task.definition, commands)).await
             }
-            _ => supervise(task, guard, container::Container::new(&task.definition)?).await,
+            _ => supervise(task, guard, Program::new(&task.definition, &task.folder)?).await,
         }
     };
     match block_on(work) {
@@ -409,9 +434,11 @@ async fn supervise(
     let code = match &started {
         Some(Ok(true)) => {
             notify("READY=1");
-            wait_for_exit(&mut signals, &mut outside).await
+            wait_for_exit(task, &mut signals, &mut outside).await
         }
-        Some(Ok(false)) if task.marker_path().exists() => stop(&mut signals, &mut outside).await,
+        Some(Ok(false)) if task.marker_path().exists() => {
+            stop(task, &mut signals, &mut outside).await
+        }
         _ => None,
     };
     // Without the record on disk, nothing was started.
@@ -433,6 +460,7 @@ async fn supervise(
 /// Waits until the workload exits or is stopped gracefully, and returns its exit code. Returns
 /// `None` if it must be killed.
 async fn wait_for_exit(
+    task: &Task,
     signals: &mut ProxySignals,
     outside: &mut impl ExternalWorkload,
 ) -> Option<u8> {
@@ -442,14 +470,19 @@ async fn wait_for_exit(
         code = outside.ended() => return Some(code),
         _ = signals.stop.recv() => {}
     }
-    stop(signals, outside).await
+    stop(task, signals, outside).await
 }
 
-async fn stop(signals: &mut ProxySignals, outside: &mut impl ExternalWorkload) -> Option<u8> {
+async fn stop(
+    task: &Task,
+    signals: &mut ProxySignals,
+    outside: &mut impl ExternalWorkload,
+) -> Option<u8> {
     tokio::select! {
         biased;
         _ = signals.watchdog_died.recv() => None,
         stopped = outside.stop() => stopped.ok().map(|()| 0),
+        () = saving::report(&task.definition) => None,
     }
 }
 
@@ -486,7 +519,7 @@ async fn end_task(task: &Task) -> Result<(), BackendError> {
         _ if let Some(commands) = &task.definition.backend => {
             custom::Custom(&task.definition, commands).kill().await;
         }
-        _ => container::Container::new(&task.definition)?.kill().await,
+        _ => Program::new(&task.definition, &task.folder)?.kill().await,
     }
     task.remove_marker();
     Ok(())

@@ -40,6 +40,7 @@ mod link;
 mod notify;
 mod processes;
 mod secret_files;
+mod stop_timer;
 mod syncs;
 mod usage;
 mod user;
@@ -134,6 +135,8 @@ pub enum WatchdogEvent {
     Warnings(Vec<String>),
     /// The reply to [`WatchdogCommand::Verify`]. After damage, the program is restarted.
     Verified(quorate_files::Verified),
+    /// The program is still saving, so it may get more than [`Spec::stop_ms`].
+    Extended,
     /// The program has used up [`Spec::stop_ms`] or its lease, and is being killed.
     Killed,
     /// The program has exited, and its last files are being replicated.

@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 
 use super::user::Account;
 use super::{WatchdogEvent, boot_ns};
+use crate::backend::saving::SAVING;
 use crate::backend::stack::SNAPSHOT;
 
 /// Maximum length of a Unix socket path, in bytes.
@@ -90,6 +91,9 @@ pub(super) async fn receive(notify: Option<&Notify>) -> Option<WatchdogEvent> {
     let message = &buffer[..length];
     if let Some(snapshot) = message.strip_prefix(SNAPSHOT.as_bytes()) {
         return serde_json::from_slice(snapshot).ok().map(WatchdogEvent::Containers);
+    }
+    if message == SAVING.as_bytes() {
+        return Some(WatchdogEvent::Extended);
     }
     message
         .split(|byte| *byte == b'\n')

@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
-use quorate_core::apps::activation::stop::Grace;
-use quorate_core::machine::Time;
 use quorate_platform::fs::Entry;
 use quorate_platform::is_portable;
 use quorate_platform::process::{Sentinel, adopt_orphans, own_executable, set_name};
@@ -33,6 +31,7 @@ use super::link::{CommandLines, MAX_SLEEP, connect, next, send, sleep_until_boot
 use super::notify::{self, Notify};
 use super::processes::Processes;
 use super::secret_files::SecretFiles;
+use super::stop_timer::StopTimer;
 use super::syncs::{SyncEvent, Syncs};
 use super::user::{Account, AccountError};
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
@@ -75,45 +74,6 @@ struct RunningProgram {
     /// The cgroup, which commands beside the program join.
     group: Option<PathBuf>,
     _sentinel: Option<Sentinel>,
-}
-
-/// Measures a program's [`Grace`] on the boot clock.
-struct StopTimer {
-    limit_ms: u64,
-    grace: Option<Grace>,
-    /// When to call `has_expired`.
-    check_at: Option<u64>,
-    /// How long the program has waited for its volumes.
-    volume_wait: Duration,
-}
-
-impl StopTimer {
-    fn new(limit_ms: u64) -> StopTimer {
-        StopTimer { limit_ms, grace: None, check_at: None, volume_wait: Duration::ZERO }
-    }
-
-    /// Returns the time, and for how many microseconds the program has waited for the replicas.
-    fn read(&self, syncs: Option<&Syncs>) -> (Time, u64) {
-        let now = Time(boot_ns() / 1_000);
-        let waited = syncs.map_or(Duration::ZERO, Syncs::waited) + self.volume_wait;
-        (now, waited.as_micros() as u64)
-    }
-
-    /// Does nothing if the timer has been started before.
-    fn start(&mut self, syncs: Option<&Syncs>) {
-        if self.grace.is_none() {
-            let (now, waited_us) = self.read(syncs);
-            self.grace = Some(Grace::new(now, waited_us, self.limit_ms));
-            self.check_at = Some(boot_ns());
-        }
-    }
-
-    fn has_expired(&mut self, syncs: Option<&Syncs>) -> bool {
-        let (now, waited_us) = self.read(syncs);
-        let next = self.grace.and_then(|grace| grace.check(now, waited_us));
-        self.check_at = next.map(|at| at.0.saturating_mul(1_000));
-        next.is_none()
-    }
 }
 
 #[allow(clippy::too_many_lines, reason = "the steps share state and read best in order")]
@@ -168,6 +128,9 @@ async fn guard() -> io::Result<()> {
         }
         if processes.has_lost_main() {
             timer.start(syncs.as_ref());
+        }
+        if timer.take_first_extension() {
+            let _ = send(&mut node, &WatchdogEvent::Extended).await;
         }
         tokio::select! {
             biased;
@@ -282,8 +245,10 @@ async fn guard() -> io::Result<()> {
                 program.has_begun = true;
                 let _ = send(&mut node, &WatchdogEvent::Started(program.id.as_raw())).await;
             },
-            event = notify::receive(program.notify.as_ref()) => if let Some(event) = event {
-                let _ = send(&mut node, &event).await;
+            event = notify::receive(program.notify.as_ref()) => match event {
+                Some(WatchdogEvent::Extended) => timer.extend(syncs.as_ref()),
+                Some(event) => drop(send(&mut node, &event).await),
+                None => {}
             },
         }
     };

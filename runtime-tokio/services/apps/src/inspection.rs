@@ -16,6 +16,7 @@ use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_platform::{fs, users};
 use quorate_programs::backend::errors::UserError;
+use quorate_programs::backend::stack::needs;
 use quorate_programs::backend::{self, find_user};
 use quorate_programs::executable::{self, Defect};
 use quorate_programs::images::Need;
@@ -28,7 +29,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use crate::provision::Provisions;
+use crate::provision::{Provisions, neighbours};
 use crate::registry::Registry;
 use crate::standby_files::free_bytes;
 use crate::support::check_platform;
@@ -106,6 +107,7 @@ impl Inspector {
                     .inspect_stack(&self.definition)
                     .await
                     .map_err(|it| it.to_string())?;
+                self.check_project().await?;
                 backend::inspect(&with_node).await.map_err(|it| it.to_string())
             };
             let external = timeout(INTERVAL, external).await;
@@ -389,21 +391,38 @@ impl Inspector {
             .map_or(Ok(()), |path| Err(Obstacle::ForeignDirectory(path)))
     }
 
-    /// Reports another process on the program's HTTP port, unless that may be the primary's.
-    async fn taken_port(&self) -> Option<String> {
+    /// Checks what only a standby can of a stack: the primary has its ports, and whatever paths it mounts.
+    async fn check_project(&self) -> Result<(), String> {
+        let Some(stack) = &self.definition.stack else { return Ok(()) };
+        let project = self.provisions.open_project(stack).await.map_err(|it| it.to_string())?;
+        needs::check_paths(&project).map_err(|it| it.to_string())?;
+        if self.is_alone().await == Some(true) {
+            needs::check_ports(&project).map_err(|it| it.to_string())?;
+        }
+        neighbours::check(&self.provisions, &self.definition, &project)
+            .await
+            .map_err(|it| it.to_string())
+    }
+
+    /// Returns whether no other node, which may be the primary, is on this machine.
+    async fn is_alone(&self) -> Option<bool> {
         let node = &self.provisions.node;
-        // A unit's socket may be open without its program.
-        let port =
-            self.definition.forwarded_port(None).filter(|_| !self.definition.run.is_empty())?;
         let own = host_of(node.address()?);
         let is_on_this_machine = |address: &str| {
             let host = host_of(address);
             host == own || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
         };
         let contacts = node.contacts().await.ok()?;
-        if contacts.iter().any(|it| it.node != self.me && is_on_this_machine(&it.address)) {
-            return None;
-        }
+        Some(!contacts.iter().any(|it| it.node != self.me && is_on_this_machine(&it.address)))
+    }
+
+    /// Reports another process on the program's HTTP port, unless that may be the primary's.
+    async fn taken_port(&self) -> Option<String> {
+        let node = &self.provisions.node;
+        // A unit's socket may be open without its program.
+        let port =
+            self.definition.forwarded_port(None).filter(|_| !self.definition.run.is_empty())?;
+        self.is_alone().await.filter(|it| *it)?;
         let probe = Probe::of_app(&self.definition, node.address());
         timeout(FAST_INTERVAL, probe.connect_tcp(port)).await.ok()?.ok()?;
         Some(format!("another process is listening on its port {port}: stop that"))

@@ -38,6 +38,7 @@ mod handle;
 mod inspection;
 pub mod instances;
 pub mod jobs;
+mod kept;
 mod local_state;
 pub mod logs;
 mod move_traces;

@@ -359,6 +359,7 @@ async fn supervise(
                         reporter.iter().for_each(|it| it.report_files(&text));
                         status.stop.replicated = text;
                     }
+                    Ok(WatchdogEvent::Extended) => status.stop.is_extended = true,
                     Ok(WatchdogEvent::Killed) => status.stop.was_killed = true,
                     Ok(WatchdogEvent::Saving) => status.stop.has_exited = true,
                     Ok(WatchdogEvent::Unsaved(why)) => status.stop.unsaved = Some(why),

@@ -4,6 +4,7 @@
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
 
 mod extracted;
+pub(crate) mod neighbours;
 mod removal;
 pub(crate) mod scrub;
 mod stack;
@@ -105,6 +106,8 @@ pub(crate) enum ProvisionError {
     Image(#[from] ImageError),
     #[error(transparent)]
     Stack(#[from] StackError),
+    #[error(transparent)]
+    Neighbour(#[from] neighbours::Conflict),
     #[error("its Compose project cannot be read, so run `quorate deploy` again: {0}")]
     ProjectSecret(SecretError),
 }

@@ -41,6 +41,7 @@ use tracing::{info, warn};
 
 use crate::Apps;
 use crate::instances::{Instances, Refusal};
+use crate::kept::KeptContainers;
 use crate::local_state::LocalState;
 use crate::partitions::Partitions;
 use crate::steps::Steps;
@@ -86,6 +87,7 @@ pub(crate) struct Runner {
     receivers: Receivers,
     calls: Calls,
     steps: Steps,
+    containers: KeptContainers,
     databases: Databases,
     standbys: Standbys,
     partitions: Partitions,
@@ -138,6 +140,7 @@ impl Runner {
             receivers: Receivers { programs, keys, replicas, finished },
             calls: Calls::new(node.cluster()),
             steps,
+            containers: KeptContainers::new(node, folder),
             partitions,
             preparations: Preparations::default(),
             databases,
@@ -279,6 +282,7 @@ impl Runner {
         self.supervisor.handle(cx, input, &mut events);
         if is_response {
             self.partitions.observe(self.supervisor.view());
+            self.containers.observe(self.supervisor.view());
         }
         events.0.into_iter().for_each(|event| self.perform(event));
         if may_change_services {
@@ -439,6 +443,9 @@ impl Runner {
             }
             agent::Event::Do { app, run, step, token, definition } => {
                 let until = self.deadlines.get(&app).map(watch::Sender::subscribe);
+                if step == Step::Start && definition.images().next().is_some() {
+                    self.containers.on_start(&app, token);
+                }
                 let databases = self.databases.of(&app);
                 self.steps.note_version(self.supervisor.view(), &definition);
                 match step {

@@ -16,6 +16,7 @@
 //! | `planning`, `migrate` | list its mounts for the plan; read what 0.3.0 has stored |
 //! | `project`, `encoding`, `model` | the project as it is stored, and access to its JSON |
 //! | `release` | the services that run beside a release command |
+//! | `machine` | what a project needs of its machine, and its names on the engine |
 //! | `render`, `export` | the Compose file for a node, and the one for plain Compose |
 //! | [`delivery`] | brings the files beside the Compose file into the volume |
 //!
@@ -45,6 +46,7 @@ mod encoding;
 mod error;
 mod export;
 mod files;
+mod machine;
 mod migrate;
 mod model;
 mod mounts;
@@ -72,11 +74,12 @@ pub use earlier::Earlier;
 pub use error::Error;
 pub use export::ExportedFile;
 pub use files::{Files, USUAL_NAMES};
+pub use machine::MachinePort;
 pub use migrate::plan_of as plan_of_earlier_release;
 pub use planning::ImageVolumes;
 pub use project::{Mount, OWN_DIRECTORY, Place, Project, anonymous_place, describe_place};
 pub use reading::Reading;
 pub use render::{
-    Image, LEASE_DIRECTORY, RESTART_LABEL, Rendered, STACK_LABEL, Site, VERSION_LABEL,
+    Image, LEASE_DIRECTORY, LEASE_LINK, RESTART_LABEL, Rendered, STACK_LABEL, Site, VERSION_LABEL,
 };
 pub use settings::Options;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use quorate_apps::stack::restart::Policy;
+use quorate_apps::stack::restart::{Policy, SHUTDOWN_LABEL, Shutdown};
 use serde_json::{Value as Json, json};
 
 use crate::model::{
@@ -20,7 +20,14 @@ pub const VERSION_LABEL: &str = "quorate.version";
 /// An empty directory in the volume that every container mounts. The volume is mounted only under the lease,
 /// so an engine cannot start a container without it, however late it executes a request.
 pub const LEASE_DIRECTORY: &str = ".quorate/lease";
+/// The link through which they mount it, among the confidential files. It is deleted before containers are
+/// killed, since the volume may stay mounted for longer.
+pub const LEASE_LINK: &str = ".lease";
 const LEASE_TARGET: &str = "/.quorate-lease";
+/// The key of a service that has a `container_name` which it does not get.
+pub(crate) const ALIAS: &str = "x-alias";
+/// The beginning of a filter that selects the containers of a project.
+const PROJECT_FILTER: &str = "com.docker.compose.project=";
 
 /// Where a stack runs.
 #[derive(Clone, Copy, Debug)]
@@ -69,10 +76,11 @@ impl Project {
         let mounts = mounts_of(&model);
         model["name"] = json!(site.name);
         // Compose then derives their names from the project's.
-        for (_, network) in
-            entries_mut(&mut model, "networks").filter(|(_, it)| it["external"] != true)
-        {
-            take(network, "name");
+        let named = self.network_names();
+        for (key, network) in entries_mut(&mut model, "networks") {
+            if network["external"] != true && !named.contains_key(key) {
+                take(network, "name");
+            }
         }
         for kind in ["secrets", "configs"] {
             let files = entries_mut(&mut model, kind).filter_map(|(_, it)| it.get_mut("file"));
@@ -82,6 +90,7 @@ impl Project {
         let mut versions = BTreeMap::new();
         for (name, service) in entries_mut(&mut model, "services") {
             self.name_service(name, service);
+            self.redirect_filters(service, site);
             self.control_service(name, service, site);
             let version = self.version(name, service, &shared);
             service["labels"][VERSION_LABEL] = json!(version);
@@ -131,9 +140,9 @@ impl Project {
         }
     }
 
-    /// Keeps the names by which the services know each other, although the containers get others.
+    /// Keeps the names by which the services know each other, although the containers may get others.
     fn name_service(&self, name: &str, service: &mut Json) {
-        let own = take(service, "container_name");
+        let own = take(service, ALIAS).or_else(|| service.get("container_name").cloned());
         if replicas(service) != 1 {
             return;
         }
@@ -149,12 +158,22 @@ impl Project {
         }
     }
 
+    /// Lets a command that asks the engine for its own project's containers find them.
+    fn redirect_filters(&self, service: &mut Json, site: &Site<'_>) {
+        let own = format!("{PROJECT_FILTER}{}", self.name());
+        for word in items_mut(service, "command") {
+            if let Some(start) = text(word).strip_suffix(&own) {
+                *word = literal(&format!("{start}{PROJECT_FILTER}{}", site.name));
+            }
+        }
+    }
+
     /// Takes the decisions about a service's data, ports and life away from the engine.
     fn control_service(&self, name: &str, service: &mut Json, site: &Site<'_>) {
         if let Some(image) = site.images.get(name) {
             service["image"] = json!(image.name);
         }
-        let mut lease = bind(LEASE_DIRECTORY, LEASE_TARGET);
+        let mut lease = bind(&format!("{SEALED}{LEASE_LINK}"), LEASE_TARGET);
         lease["read_only"] = json!(true);
         push(&mut service["volumes"], lease);
         let binds = items_mut(service, "volumes").filter(|it| it["type"] == "bind");
@@ -171,7 +190,12 @@ impl Project {
         if service.get("logging").is_none() {
             service["logging"] = json!({ "driver": "json-file", "options": { "max-size": "4m" } });
         }
+        let shutdown = take_shutdown(service);
         let labels = &mut service["labels"];
+        if shutdown != Shutdown::default() {
+            // The hooks' strings are still escaped for Compose.
+            labels[SHUTDOWN_LABEL] = json!(json!(shutdown).to_string());
+        }
         labels[STACK_LABEL] = json!(site.name);
         labels[RESTART_LABEL] = json!(json!(policy).to_string());
     }
@@ -187,6 +211,16 @@ impl Project {
             .flat_map(|(_, other)| entries(&other["depends_on"]))
             .any(|(it, how)| it == name && how["condition"] == "service_completed_successfully");
         Policy::of(of_swarm.as_deref().or(service["restart"].as_str()), is_awaited)
+    }
+}
+
+/// The node runs the hooks, also for a container that a later file describes differently.
+fn take_shutdown(service: &mut Json) -> Shutdown {
+    let period = quorate_units::parse_go_duration(&text(&service["stop_grace_period"]));
+    let hooks = take(service, "pre_stop").and_then(|it| serde_json::from_value(it).ok());
+    Shutdown {
+        period_ms: period.ok().map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+        hooks: hooks.unwrap_or_default(),
     }
 }
 

@@ -70,6 +70,9 @@ impl Apps<'_> {
         if let Some(reason) = judged.iter().flat_map(|it| &it.reasons).find(|it| it.bars) {
             return refuse(&format!("is not eligible to run the application: {}", reason.text));
         }
+        if let Some(why) = view.obstacles(name, node).first() {
+            return refuse(&format!("could not start `{name}`, which stays where it is: {why}"));
+        }
         self.perform(name, Action::Move(node)).await
     }
 }

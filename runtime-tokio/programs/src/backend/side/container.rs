@@ -10,7 +10,7 @@ use super::link::Link;
 use crate::backend::Variables;
 use crate::backend::container::{COMMAND_LABEL, Container};
 use crate::backend::errors::ContainerError;
-use crate::backend::{BackendError, ExternalWorkload, OneOff, attach, container_gate};
+use crate::backend::{BackendError, OneOff, attach, container_gate};
 
 pub(super) struct OneOffContainer<'a> {
     container: Container<'a>,
@@ -99,7 +99,7 @@ impl Sandbox for OneOffContainer<'_> {
     }
 
     async fn remove(&mut self) {
-        self.container.kill().await;
+        self.container.destroy().await;
     }
 }
 

@@ -159,8 +159,12 @@ impl Stack {
 
     async fn restart(&self, plan: &Plan, service: &str) -> Result<()> {
         let _lock = self.lock().await?;
+        let services = plan.project.with_attached(|it| it == service);
+        let mut all = self.containers().await?;
+        all.retain(|it| services.iter().any(|name| name == it.service()));
+        self.stop_containers(all).await?;
         let mut command = self.compose_with_file(plan);
-        command.args(["restart", service]);
+        command.arg("restart").args(services);
         self.run(command).await
     }
 }

@@ -15,6 +15,7 @@ use crate::backend::engine::{Engine, EngineResponse};
 pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
+const DEPENDENCIES_LABEL: &str = "com.docker.compose.depends_on";
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 /// What the engine knows of a container.
@@ -31,6 +32,38 @@ impl Inspected {
 
     pub(super) fn service(&self) -> &str {
         self.label(SERVICE_LABEL)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.0["Name"].as_str().unwrap_or_default().trim_start_matches('/')
+    }
+
+    /// Returns the services that it waits for, each with its condition.
+    pub(super) fn dependencies(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.label(DEPENDENCIES_LABEL).split(',').filter_map(|it| {
+            let mut parts = it.split(':');
+            Some((parts.next()?, parts.next()?))
+        })
+    }
+
+    /// Returns the one of `all` whose network it uses.
+    pub(super) fn network_owner<'a>(&self, all: &'a [Inspected]) -> Option<&'a Inspected> {
+        let id = self.0["HostConfig"]["NetworkMode"].as_str()?.strip_prefix("container:")?;
+        all.iter().find(|it| it.id() == id)
+    }
+
+    /// Returns its first process, if it runs.
+    pub(super) fn process(&self) -> Option<i32> {
+        self.0["State"]["Pid"].as_i64()?.try_into().ok().filter(|it| *it > 0)
+    }
+
+    /// Returns the name or number of the signal that stops it.
+    pub(super) fn stop_signal(&self) -> String {
+        match &self.0["Config"]["StopSignal"] {
+            Json::String(name) if !name.is_empty() => name.clone(),
+            Json::Number(number) => number.to_string(),
+            _ => "SIGTERM".to_owned(),
+        }
     }
 
     pub(super) fn policy(&self) -> Policy {
@@ -61,10 +94,8 @@ impl Inspected {
 
     /// Returns the addresses at which this machine reaches it. It may have the network of one of `all`.
     pub(super) fn addresses(&self, all: &[Inspected]) -> Vec<IpAddr> {
-        let mode = |it: &Inspected| it.0["HostConfig"]["NetworkMode"].as_str().map(str::to_owned);
-        let shared = mode(self).and_then(|it| Some(it.strip_prefix("container:")?.to_owned()));
-        let owner = shared.and_then(|id| all.iter().find(|it| it.id() == id)).unwrap_or(self);
-        if mode(owner).is_some_and(|it| it == "host") {
+        let owner = self.network_owner(all).unwrap_or(self);
+        if owner.0["HostConfig"]["NetworkMode"] == "host" {
             return vec![Ipv4Addr::LOCALHOST.into()];
         }
         let networks = owner.0["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
@@ -106,7 +137,7 @@ pub(super) async fn get(engine: &Engine, path: &str) -> Result<Json> {
     }
 }
 
-async fn list(engine: &Engine, path: &str) -> Result<Vec<String>> {
+pub(super) async fn list(engine: &Engine, path: &str) -> Result<Vec<String>> {
     let all = get(engine, path).await?;
     let ids = all.as_array().into_iter().flatten().filter_map(|it| it["Id"].as_str());
     Ok(ids.map(str::to_owned).collect())
@@ -155,32 +186,40 @@ impl Stack {
         call(&self.engine, Method::DELETE, &path, None).await.map(drop)
     }
 
-    /// Stops and removes the containers of these services in turn, so that `up` creates them again.
+    /// Stops and removes the containers of these services, so that `up` creates them again.
     pub(super) async fn remove_services(&self, services: &[String]) -> Result<()> {
-        let all = self.containers().await?;
-        for container in
-            services.iter().flat_map(|name| all.iter().filter(move |it| it.service() == name))
-        {
-            self.tell(container.id(), "stop").await?;
-            self.remove(container.id()).await?;
+        let mut all = self.containers().await?;
+        all.retain(|it| services.iter().any(|name| name == it.service()));
+        all.sort_by_key(|it| services.iter().position(|name| name == it.service()));
+        let ids: Vec<String> = all.iter().map(|it| it.id().to_owned()).collect();
+        self.stop_containers(all).await?;
+        for id in ids {
+            self.remove(&id).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the stack's containers, including those of commands, except for `kept`.
+    pub(super) async fn remove_except(&self, kept: &[Inspected]) -> Result<()> {
+        let path = format!("/containers/json?all=true&{}", with_label(STACK_LABEL, &self.name));
+        let mut left = list(&self.engine, &path).await?;
+        left.retain(|id| kept.iter().all(|it| it.id() != id));
+        // Podman keeps a container while another shares its network, so those that fail get a second turn.
+        let mut refused = Vec::new();
+        for id in left {
+            if self.remove(&id).await.is_err() {
+                refused.push(id);
+            }
+        }
+        for id in refused {
+            self.remove(&id).await?;
         }
         Ok(())
     }
 
     /// Removes the containers and networks. The excluded volumes stay, since a cache is useful after a restart.
-    pub(super) async fn remove_all(&self) -> Result<()> {
-        let path = format!("/containers/json?all=true&{}", with_label(STACK_LABEL, &self.name));
-        // Podman keeps a container while another shares its network, so one failure must not end the round.
-        let mut removed = Ok(());
-        for id in list(&self.engine, &path).await? {
-            removed = removed.and(self.remove(&id).await);
-        }
-        removed?;
-        let path = format!("/networks?{}", with_label(PROJECT_LABEL, &self.name));
-        for id in list(&self.engine, &path).await? {
-            // Someone may have connected another container. Compose then uses the network again.
-            let _ = call(&self.engine, Method::DELETE, &format!("/networks/{id}"), None).await;
-        }
-        Ok(())
+    pub(in crate::backend) async fn remove_all(&self) -> Result<()> {
+        self.remove_except(&[]).await?;
+        self.remove_networks().await
     }
 }

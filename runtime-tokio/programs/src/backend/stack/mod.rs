@@ -5,19 +5,26 @@
 //! `up`, one of the `commands` that the watchdog runs beside the proxy, and so only under the lease. A deploy
 //! runs `up` again.
 //!
-//! All containers are below one cgroup, by which their `processes` are killed if the engine hangs.
+//! All containers are below one cgroup, by which their `processes` are killed if the engine hangs. They
+//! are [kept](super::kept) after a `stop`, but give up their `names` and `networks` meanwhile.
 //!
 //! ```text
 //! DATA/apps/NAME/secrets/.plan           what `up` is to start, from the node
 //! DATA/apps/NAME/secrets/.compose.json   the file that `up` gives to Compose
+//! DATA/apps/NAME/secrets/.lease          a link into the volume, without which no container starts
 //! DATA/apps/NAME/stack.lock              locked while containers are changed; has the ID of the last plan
 //! ```
 
 pub mod commands;
 mod containers;
+mod events;
+mod names;
+pub mod needs;
+mod networks;
 mod output;
 mod places;
 mod processes;
+mod stop;
 pub mod survey;
 pub mod takeover;
 mod up;
@@ -32,13 +39,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use hyper::{Method, StatusCode};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::stack::health::Container;
 use quorate_core::apps::stack::plan::Question;
 use quorate_core::apps::words::Name;
 use quorate_platform::fs;
-use quorate_stack::{Compose, Image, Project, Site};
+use quorate_stack::{Compose, Image, LEASE_LINK, Project, Site};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -46,6 +52,7 @@ use tokio::time::{sleep, timeout};
 use self::watch::Watcher;
 use super::engine::{Engine, EngineError};
 use super::images::{self, ImageError};
+use super::kept::Record;
 use super::{BackendError, ExternalWorkload, REFUSED};
 use crate::private::SECRETS;
 
@@ -53,8 +60,8 @@ use crate::private::SECRETS;
 pub(crate) const SNAPSHOT: &str = "X_CONTAINERS=";
 const PLAN_FILE: &str = ".plan";
 const LOCK_FILE: &str = "stack.lock";
-/// Time that the engine gets to remove containers whose processes are dead. Any that it keeps cannot start
-/// without the volume, and are removed at the stack's next start on this node.
+/// Time that the engine gets to clean up after containers whose processes are dead. They cannot start without
+/// the lease, so the rest can wait for the stack's next start on this node.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between two rounds of killing, and between two attempts to get the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -90,9 +97,9 @@ pub enum StackError {
          node, or deploy with `--without {0}`"
     )]
     NotCopied(String),
-    /// An external network is missing.
-    #[error("there is no network `{0}` on this machine: run `docker network create {0}`")]
-    NoNetwork(String),
+    /// The machine lacks something.
+    #[error(transparent)]
+    Unmet(#[from] needs::Unmet),
     /// The project of this name runs without Quorate.
     #[error(
         "the project `{0}` runs under plain Compose on that machine: to move it in with its data, run \
@@ -165,9 +172,10 @@ impl Plan {
 
     fn read(folder: &Path) -> Result<Plan> {
         let path = folder.join(SECRETS).join(PLAN_FILE);
-        fs::read(&path)
-            .and_then(|it| Ok(serde_json::from_slice(&it)?))
-            .map_err(failed("read", &path))
+        let plan = fs::read(&path).and_then(|it| Ok(serde_json::from_slice::<Plan>(&it)?));
+        let mut plan = plan.map_err(failed("read", &path))?;
+        plan.project.link_containers();
+        Ok(plan)
     }
 }
 
@@ -307,13 +315,7 @@ impl Stack {
         project: &Project,
     ) -> Result<()> {
         self.images(stack).await?;
-        for name in project.external_networks() {
-            let path = format!("/networks/{}", containers::escape(&name));
-            let found = self.engine.request(Method::GET, &path, None).await;
-            if found?.status == StatusCode::NOT_FOUND {
-                return Err(StackError::NoNetwork(name));
-            }
-        }
+        self.check_needs(project).await?;
         find_compose().await.map(drop)
     }
 
@@ -334,16 +336,22 @@ impl Stack {
             .await
     }
 
-    /// Kills the processes of all containers, and has the engine remove those.
+    fn lease_link(&self) -> PathBuf {
+        self.folder.join(SECRETS).join(LEASE_LINK)
+    }
+
+    /// Kills the processes of all containers, and makes sure that none starts again.
     pub(super) async fn kill(&self) {
+        // The node may have deleted it with the secrets.
+        let _ = std::fs::remove_file(self.lease_link());
         let keep_killing = async {
             loop {
                 processes::kill(&self.name);
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let remove = async {
-            while self.remove_all().await.is_err() {
+        let release = async {
+            while !self.release().await.unwrap_or(false) {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -351,11 +359,23 @@ impl Stack {
             biased;
             () = keep_killing => {}
             // All processes have exited, whether or not the engine has answered.
-            _ = timeout(REMOVAL_TIMEOUT, remove) => {}
+            _ = timeout(REMOVAL_TIMEOUT, release) => {}
         }
         while processes::kill(&self.name) {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Frees all that a stopped stack does not keep, so that plain Compose could run its project. Returns
+    /// `false` while the engine has not noticed the exit of a container.
+    async fn release(&self) -> Result<bool> {
+        let all = self.containers().await?;
+        if all.iter().any(containers::Inspected::is_running) {
+            return Ok(false);
+        }
+        self.remove_except(&all).await?;
+        self.release_names(&all).await?;
+        self.remove_networks().await.map(|()| true)
     }
 }
 
@@ -370,30 +390,39 @@ pub async fn find_compose() -> Result<Compose> {
 }
 
 /// A stack as its proxy process sees it.
-pub(super) struct Proxied {
+pub(super) struct Proxied<'a> {
     stack: Stack,
+    definition: &'a Definition,
     watcher: Watcher,
+    record: Option<Record>,
 }
 
-impl Proxied {
-    pub(super) fn new(stack: Stack) -> Proxied {
-        Proxied { watcher: Watcher::new(stack.clone()), stack }
+impl<'a> Proxied<'a> {
+    pub(super) fn new(stack: Stack, definition: &'a Definition) -> Proxied<'a> {
+        Proxied { watcher: Watcher::new(stack.clone()), stack, definition, record: None }
     }
 }
 
-impl ExternalWorkload for Proxied {
+impl ExternalWorkload for Proxied<'_> {
     async fn start(
         &mut self,
         begins: impl Fn() -> io::Result<()>,
     ) -> std::result::Result<(), BackendError> {
         begins()?;
-        let clean = async {
-            // The IDs of plans begin again when the node does.
-            self.stack.lock().await?.set_len(0).map_err(failed("empty", LOCK_FILE.as_ref()))?;
+        let record = self.record.insert(Record::lock(&self.stack.folder).await?);
+        // The IDs of plans begin again when the node does.
+        self.stack.lock().await?.set_len(0)?;
+        processes::kill(&self.stack.name);
+        if !record.is_current() {
+            self.stack.remove_all().await?;
+        }
+        record.begin(self.definition)?;
+        // A power cut leaves no time to clean up.
+        while !self.stack.release().await? {
             processes::kill(&self.stack.name);
-            self.stack.remove_all().await
-        };
-        Ok(clean.await?)
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(self.watcher.inherit().await?)
     }
 
     async fn ended(&mut self) -> u8 {
@@ -406,13 +435,8 @@ impl ExternalWorkload for Proxied {
 
     async fn stop(&mut self) -> std::result::Result<(), BackendError> {
         let stop = async {
-            // Without a plan, no service has started.
-            let Ok(plan) = Plan::read(&self.stack.folder) else { return Ok(()) };
             let _lock = self.stack.lock().await?;
-            // Without a file, Compose stops the containers that exist, in the order in their labels.
-            let mut command = self.stack.compose(&plan.compose);
-            command.arg("stop");
-            self.stack.run(command).await
+            self.stack.stop_containers(self.stack.containers().await?).await
         };
         let stopped = stop.await;
         self.watcher.drain_output().await;

@@ -24,11 +24,15 @@ pub(super) fn parent(stack: &str, driver: &str) -> String {
 
 /// Returns the live processes of a stack's containers.
 pub(super) fn find(stack: &str) -> Vec<Pid> {
-    let group = group(stack);
+    in_group(&group(stack))
+}
+
+/// Returns the live processes of the cgroups that have `group` in their path, as a container's has its ID.
+pub(super) fn in_group(group: &str) -> Vec<Pid> {
     let is_member = |process: &i32| {
         let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
         // Podman's monitor must live to record the container's exit.
-        groups.lines().any(|line| line.contains(&group) && !line.contains("conmon"))
+        groups.lines().any(|line| line.contains(group) && !line.contains("conmon"))
             && has_live_thread(*process)
     };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -7,23 +7,22 @@ use std::io;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use hyper::Method;
 use quorate_core::apps::stack::health::{Container, State, Status};
 use quorate_core::apps::stack::restart::{Decision, Restarts};
 use quorate_core::machine::Time;
 use quorate_platform::clock::boot_ns;
 use quorate_runtime_tokio::task;
-use quorate_stack::STACK_LABEL;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::containers::{Inspected, get, with_label};
+use super::containers::{Inspected, get};
+use super::events::{self, Signals};
 use super::output::Output;
 use super::{Result, Running, SNAPSHOT, Snapshot, Stack, processes};
 use crate::backend::container::exec;
-use crate::backend::notify;
+use crate::backend::{Variables, notify};
 use crate::redaction::Redactor;
 
 /// Maximum interval between two looks, in case an event is lost.
@@ -47,6 +46,10 @@ struct Known {
     code: i32,
     /// When the run began that is being followed.
     started_us: Option<i64>,
+    /// Whether that run was one of an earlier proxy, so that `up` has yet to start the container.
+    is_inherited: bool,
+    /// Whether this process has tried to start it in place of `up`.
+    is_attempted: bool,
     /// When the run before that ended.
     finished_us: i64,
     /// The early health checks of that run, and whether one has passed.
@@ -61,11 +64,13 @@ pub(super) struct Watcher {
     known: BTreeMap<String, Known>,
     output: Output,
     /// Wakes the loop.
-    news: watch::Sender<()>,
+    news: watch::Sender<Signals>,
     reported: Option<Snapshot>,
+    /// The ID of the last plan whose `up` has ended.
+    plan: u64,
 }
 
-fn now() -> Time {
+pub(super) fn now() -> Time {
     Time(boot_ns() / 1_000)
 }
 
@@ -75,8 +80,29 @@ fn short(id: &str) -> String {
 
 impl Watcher {
     pub(super) fn new(stack: Stack) -> Watcher {
-        let news = watch::Sender::new(());
-        Watcher { stack, known: BTreeMap::new(), output: Output::default(), news, reported: None }
+        let news = watch::Sender::default();
+        Watcher {
+            stack,
+            known: BTreeMap::new(),
+            output: Output::default(),
+            news,
+            reported: None,
+            plan: 0,
+        }
+    }
+
+    /// Notes the containers that earlier runs have left.
+    pub(super) async fn inherit(&mut self) -> Result<()> {
+        for container in self.stack.containers().await? {
+            let known = Known {
+                started_us: container.time_us("StartedAt"),
+                is_inherited: true,
+                finished_us: container.time_us("FinishedAt").unwrap_or(0),
+                ..Known::default()
+            };
+            self.known.insert(container.id().to_owned(), known);
+        }
+        Ok(())
     }
 
     pub(super) async fn drain_output(&mut self) {
@@ -87,7 +113,7 @@ impl Watcher {
     pub(super) async fn run(&mut self) -> String {
         let mut news = self.news.subscribe();
         let mut events = JoinSet::new();
-        events.spawn(task::boxed(follow_events(self.stack.clone(), self.news.clone())));
+        events.spawn(task::boxed(events::follow(self.stack.clone(), self.news.clone())));
         loop {
             news.mark_unchanged();
             let pause = match self.look().await {
@@ -122,10 +148,15 @@ impl Watcher {
 
     /// Returns the time until the next look, or why the stack must be started again.
     async fn look(&mut self) -> Result<ControlFlow<String, Duration>> {
-        // Compose stops a container to replace it, so nothing is restarted while it runs.
+        // `up` stops a container to replace it, so nothing is restarted while it runs.
         let lock = self.stack.try_lock()?;
         let mut snapshot =
             Snapshot { settled: lock.as_ref().map_or(0, plan_of), ..Snapshot::default() };
+        if snapshot.settled != 0 && snapshot.settled != self.plan {
+            self.plan = snapshot.settled;
+            // An earlier `up` may have been interrupted after it had signalled a container.
+            self.news.send_replace(Signals::default());
+        }
         let all = self.stack.containers().await?;
         let is_same_plan = snapshot.settled != 0
             && self.reported.as_ref().is_some_and(|it| it.settled == snapshot.settled);
@@ -144,7 +175,11 @@ impl Watcher {
         let mut pause = INTERVAL;
         for container in &all {
             self.follow(container);
-            let state = match container.exit_code() {
+            let is_inherited = self.known[container.id()].is_inherited;
+            if is_inherited && snapshot.settled == 0 {
+                continue;
+            }
+            let state = match container.exit_code().filter(|_| !is_inherited) {
                 Some(code) => self.on_exited(container, code, lock.is_some(), &mut pause).await,
                 None => self.state_of_live(container),
             };
@@ -157,8 +192,7 @@ impl Watcher {
                 matches!(state, State::Completed | State::Failed).then(|| described.clone());
             snapshot.containers.push(described);
             if container.is_running() {
-                let process =
-                    container.0["State"]["Pid"].as_i64().and_then(|it| it.try_into().ok());
+                let process = container.process();
                 let addresses = container.addresses(&all);
                 let running =
                     Running { service: service.clone(), process: process.unwrap_or(0), addresses };
@@ -169,7 +203,48 @@ impl Watcher {
             notify(&format!("{SNAPSHOT}{}", serde_json::json!(snapshot)));
             self.reported = Some(snapshot);
         }
+        if self.reported.as_ref().is_some_and(|it| it.settled != 0) {
+            self.start_dependents(&all).await?;
+        }
         Ok(ControlFlow::Continue(pause))
+    }
+
+    /// Starts the containers whose dependencies have recovered since `up`, and restarts those whose network
+    /// has ended with the last run of its owner.
+    async fn start_dependents(&mut self, all: &[Inspected]) -> Result<()> {
+        let is_met = |(service, condition): (&str, &str)| {
+            all.iter().filter(|it| it.service() == service).all(|it| {
+                let has_run =
+                    it.time_us("StartedAt").is_some() && !self.known[it.id()].is_inherited;
+                match condition {
+                    "service_healthy" => it.is_running() && it.health() == Some("healthy"),
+                    "service_completed_successfully" => has_run && it.exit_code() == Some(0),
+                    _ => has_run,
+                }
+            })
+        };
+        let is_due = |container: &&Inspected| {
+            let Known { is_inherited, started_us, is_attempted, .. } = self.known[container.id()];
+            let owner = container.network_owner(all).filter(|it| it.is_running());
+            match container.is_running() {
+                true => owner.is_some_and(|it| it.time_us("StartedAt") > started_us),
+                false if is_attempted || !is_inherited && started_us.is_some() => false,
+                false => container.dependencies().all(is_met),
+            }
+        };
+
+        for container in all.iter().filter(is_due).collect::<Vec<_>>() {
+            self.known.get_mut(container.id()).expect("it is being followed").is_attempted = true;
+            self.stack.stop_container(container).await?;
+            if let Err(why) = self.stack.tell(container.id(), "start").await {
+                self.output.note(
+                    &self.stack,
+                    container.service(),
+                    &format!("it cannot be started: {why}"),
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Follows the output and the health of each new run.
@@ -185,6 +260,7 @@ impl Watcher {
             let since_us = if container.is_running() { finished_us } else { known.finished_us };
             self.output.follow(&self.stack, container, since_us);
             known.has_passed = false;
+            known.is_inherited = false;
             let checks =
                 || check_early(self.stack.clone(), container.id().to_owned(), self.news.clone());
             known.checks =
@@ -220,6 +296,9 @@ impl Watcher {
             return State::Starting;
         }
         known.code = code;
+        if self.news.borrow().has_stopped(container) {
+            return State::Stopped;
+        }
         let Decision::StartAt(at) = known.restarts.on_exited(container.policy(), code, now())
         else {
             return if code == 0 { State::Completed } else { State::Failed };
@@ -247,33 +326,13 @@ fn plan_of(lock: &std::fs::File) -> u64 {
 }
 
 /// Ends once the container's health check has passed.
-async fn check_early(stack: Stack, id: String, news: watch::Sender<()>) {
-    let secrets = Redactor::default();
+async fn check_early(stack: Stack, id: String, news: watch::Sender<Signals>) {
+    let (env, secrets) = (Variables::new(), Redactor::default());
     while !matches!(
-        timeout(CHECK_TIMEOUT, exec(&stack.engine, &id, &[], &secrets)).await,
+        timeout(CHECK_TIMEOUT, exec(&stack.engine, &id, &[], &env, &secrets)).await,
         Ok(Ok(()))
     ) {
         sleep(CHECK_INTERVAL).await;
     }
-    news.send_replace(());
-}
-
-/// Sends a notification for each of the engine's events, and when it goes away.
-async fn follow_events(stack: Stack, news: watch::Sender<()>) {
-    let path = format!("/events?{}", with_label(STACK_LABEL, &stack.name));
-    loop {
-        if let Ok(mut events) = stack.engine.request(Method::GET, &path, None).await {
-            while let Ok(Some(piece)) = events.next_chunk().await {
-                // Each health check has events of its own, which change nothing.
-                if !String::from_utf8_lossy(&piece)
-                    .lines()
-                    .all(|it| it.contains("\"Action\":\"exec"))
-                {
-                    news.send_replace(());
-                }
-            }
-        }
-        news.send_replace(());
-        sleep(INTERVAL).await;
-    }
+    news.send_modify(|_| {});
 }

@@ -221,6 +221,9 @@ impl Database {
                 Err(error) => Err(procedures::Error::Host(error.into())),
             },
         };
+        if matches!(replaced, Ok(()) | Err(procedures::Error::Unfinished(_))) {
+            self.discard_containers();
+        }
         replaced.map_err(|error| match error {
             procedures::Error::Unfinished(why) => {
                 DatabaseError::Unfinished(name.clone(), Box::new(self.cause(*why)))
@@ -228,6 +231,13 @@ impl Database {
             why if self.is_volume() => DatabaseError::VolumesUnchanged(Box::new(self.cause(why))),
             why => DatabaseError::Unchanged(name.clone(), Box::new(self.cause(why))),
         })
+    }
+
+    /// What a container has cached of the present data must not meet the restored one.
+    fn discard_containers(&self) {
+        quorate_programs::backend::kept::discard(
+            &self.node_context.folder.join(self.spec.app.as_str()),
+        );
     }
 
     fn cause(&self, error: procedures::Error<DatabaseError>) -> DatabaseError {
@@ -265,6 +275,7 @@ impl Database {
             let _ = done.send(Err(why));
             return;
         }
+        self.discard_containers();
         let jobs = jobs.clone();
         // Run in a task: the start may be cancelled here and retried, but the files are swapped
         // anyway and the requester must get the result.

@@ -20,6 +20,7 @@ const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// What the watchdog has reported about the end of its program.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StopStatus {
+    pub(super) is_extended: bool,
     pub(super) was_killed: bool,
     pub(super) has_exited: bool,
     /// How far the replication of its files has come, or empty.
@@ -30,6 +31,9 @@ pub(super) struct StopStatus {
 impl StopStatus {
     fn changes_since(&self, old: &StopStatus) -> Vec<Progress> {
         let mut changes = Vec::new();
+        if self.is_extended && !old.is_extended {
+            changes.push(Progress::Exiting);
+        }
         if self.was_killed && !old.was_killed {
             changes.push(Progress::Killed);
         }
@@ -59,7 +63,8 @@ impl Program {
             // The agent may have shut down.
             let _ = agent.send(Command::Stopping { app: app.clone(), run, progress }).await;
         };
-        // Any other program keeps the agent's timeout, which also covers a watchdog that hangs.
+        // Any other program keeps the agent's timeout, which also covers a watchdog that hangs, until it is
+        // seen to save.
         if self.has_data {
             report(Progress::Exiting).await;
         }

@@ -6,7 +6,7 @@ use quorate_core::apps::stack::Stack;
 use quorate_programs::backend::stack::{self, StackError};
 use quorate_stack::Project;
 
-use super::{ProvisionError, Provisions};
+use super::{ProvisionError, Provisions, neighbours};
 use crate::registry::Registry;
 use crate::secrets::Secrets;
 
@@ -42,6 +42,7 @@ impl Provisions {
         let view = view.map_err(|error| ProvisionError::ProjectSecret(error.into()))?;
         let instance = self.instance(definition)?;
         let project = self.open_project(stack).await?;
+        neighbours::check(self, definition, &project).await?;
         instance.inspect(stack, &project).await?;
         // A take-over has no record of a deploy while the original still runs.
         if awaits_first_version(&view, name) && view.active_deploy(name).is_some() {

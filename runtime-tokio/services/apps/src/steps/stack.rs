@@ -155,7 +155,7 @@ impl Start {
             provisions.prepare(definition).await?;
         }
         let companions = self.write_plan().await?;
-        // The proxy removes the containers of an earlier run first.
+        // The proxy first cleans up after an earlier run.
         program.ready().await?;
         self.release(companions).await?;
         let command = SideCommand {
