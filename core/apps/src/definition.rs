@@ -226,7 +226,7 @@ pub struct Definition {
     /// The replicated file systems, by name. See [`volumes`](crate::volumes).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volume: BTreeMap<Name, Volume>,
-    /// Which replies through the ingress wait until the volumes are replicated.
+    /// Which replies wait until the volumes and `files` are replicated. By default all do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_replies: Option<SyncReplies>,
     /// How long the point-in-time history keeps a restore point every ten seconds, and every minute.

@@ -14,6 +14,7 @@ use crate::words::{Name, Span, Wrong, as_text};
 pub mod certificate;
 pub mod origin;
 pub mod path;
+pub mod published;
 
 use path::PathPrefix;
 

@@ -26,11 +26,11 @@ pub enum Loss {
     OneCopy(Name),
     /// The same for the file archive.
     OneCopyOfFiles,
-    /// Only an fsync or a commit waits for the directories.
-    UnsyncedFiles,
+    /// Only an fsync, a commit and these replies wait for the directories.
+    UnsyncedFiles(SyncReplies),
     /// Writes to the volumes continue without another replica.
     OneCopyOfVolumes,
-    /// Only an fsync, and these replies through the ingress, wait for the volumes.
+    /// Only an fsync, and these replies, wait for the volumes.
     UnsyncedVolumes(SyncReplies),
     /// Replication between zones is asynchronous.
     Zone,
@@ -51,7 +51,7 @@ impl Loss {
             Loss::Lag(_) => "max_lag",
             Loss::OneCopy(_) | Loss::OneCopyOfFiles | Loss::OneCopyOfVolumes => "copies",
             Loss::UnsyncedVolumes(_) => "volume",
-            Loss::UnsyncedFiles => "files",
+            Loss::UnsyncedFiles(_) => "files",
             Loss::Zone => "zone",
             Loss::Local(_) => "local",
             Loss::Containers => "containers",
@@ -73,17 +73,14 @@ impl fmt::Display for Loss {
             Loss::Lag(lag) => write!(f, "the last {lag} of acknowledged commits (`max_lag`)"),
             Loss::OneCopy(database) => write!(f, "the commits to `{database}` {ALONE}"),
             Loss::OneCopyOfFiles => write!(f, "the files {ALONE}"),
-            Loss::UnsyncedFiles => f.write_str(
-                "changes to `files` that were neither fsynced, nor closed before an fsync or a commit",
-            ),
+            Loss::UnsyncedFiles(replies) => {
+                f.write_str("changes to `files` that were neither fsynced, nor closed before an fsync or a commit")?;
+                waiting(*replies).map_or(Ok(()), |it| write!(f, ", nor made before {it}"))
+            }
             Loss::OneCopyOfVolumes => write!(f, "the writes to its volumes {ALONE}"),
             Loss::UnsyncedVolumes(replies) => {
-                let barrier = match replies {
-                    SyncReplies::Writes => " or a reply through the ingress (except to GET, HEAD and OPTIONS)",
-                    SyncReplies::All => " or any reply through the ingress",
-                    SyncReplies::Off => "",
-                };
-                write!(f, "about the last second of writes to its volumes, but none that preceded an fsync{barrier}")
+                f.write_str("about the last second of writes to its volumes, but none that preceded an fsync")?;
+                waiting(*replies).map_or(Ok(()), |it| write!(f, " or {it}"))
             }
             Loss::Local(what) => f.write_str(what),
             Loss::Containers => f.write_str(
@@ -91,6 +88,15 @@ impl fmt::Display for Loss {
             ),
             Loss::Zone => f.write_str("the commits that another zone lacks, if that zone takes over"),
         }
+    }
+}
+
+/// Describes the replies that wait for the replicas, if any do.
+fn waiting(replies: SyncReplies) -> Option<&'static str> {
+    match replies {
+        SyncReplies::Writes => Some("a reply through Quorate (except to GET, HEAD and OPTIONS)"),
+        SyncReplies::All => Some("a reply through Quorate"),
+        SyncReplies::Off => None,
     }
 }
 
@@ -128,7 +134,7 @@ fn losses(definition: &Definition, has_zones: bool) -> Vec<Loss> {
     let replies =
         if has_ingress { definition.sync_replies.unwrap_or_default() } else { SyncReplies::Off };
     losses.extend(definition.volume_image().map(|_| Loss::UnsyncedVolumes(replies)));
-    losses.extend(definition.archive().map(|_| Loss::UnsyncedFiles));
+    losses.extend(definition.archive().map(|_| Loss::UnsyncedFiles(replies)));
     if let Some(stack) = &definition.stack {
         losses.extend(stack.local.iter().map(|it| Loss::Local(it.what.clone())));
         losses.push(Loss::Containers);
@@ -163,14 +169,15 @@ mod tests {
             (&[safe], vec![Nothing]),
             (&[safe, lag], vec![Lag(Span(250))]),
             (&[single, lag], vec![Lag(Span(250)), pages()]),
-            (&[files], vec![UnsyncedFiles]),
+            (&[files], vec![UnsyncedFiles(SyncReplies::Off)]),
+            (&[files, r#","tcp":[{"listen":1,"port":2}]"#], vec![UnsyncedFiles(SyncReplies::All)]),
             (&[volume], vec![UnsyncedVolumes(SyncReplies::Off)]),
             (
                 &[volume, r#","tcp":[{"listen":1,"port":2}]"#],
-                vec![UnsyncedVolumes(SyncReplies::Writes)],
+                vec![UnsyncedVolumes(SyncReplies::All)],
             ),
-            (&[files, lag], vec![UnsyncedFiles]),
-            (&[single, files], vec![OneCopyOfFiles, pages(), UnsyncedFiles]),
+            (&[files, lag], vec![UnsyncedFiles(SyncReplies::Off)]),
+            (&[single, files], vec![OneCopyOfFiles, pages(), UnsyncedFiles(SyncReplies::Off)]),
             (&[r#","mode":"ring","partition_data":{"path":"parts"}"#], vec![Partitions]),
         ] {
             assert_eq!(of(&settings.concat(), false), expected, "{settings:?}");

@@ -43,11 +43,11 @@ impl Definition {
         self.volume.values().map(|volume| Some(volume.size?.0)).sum()
     }
 
-    /// Returns whether what the program sends on a connection of the ingress waits for its volumes.
+    /// Returns whether what the program sends on a connection through the node waits for its volumes and `files`.
     /// `is_read_only` is set if the connection only has requests that change nothing.
     #[must_use]
     pub fn syncs_replies(&self, is_read_only: bool) -> bool {
-        !self.volume.is_empty()
+        !(self.volume.is_empty() && self.files.is_empty())
             && match self.sync_replies.unwrap_or_default() {
                 SyncReplies::Writes => !is_read_only,
                 SyncReplies::All => true,
@@ -113,8 +113,10 @@ impl Definition {
     pub(crate) fn check_volumes(&self) -> Result<(), Wrong> {
         let wrong = |why: String| Err(Wrong(why));
         if self.volume.is_empty() {
-            let why = "`sync_replies` applies only to a `volume`: add one, or remove it";
-            return self.sync_replies.map_or(Ok(()), |_| wrong(why.into()));
+            let why =
+                "`sync_replies` applies only to a `volume` or to `files`: add one, or remove it";
+            let unused = self.sync_replies.filter(|_| self.files.is_empty());
+            return unused.map_or(Ok(()), |_| wrong(why.into()));
         }
         if self.mode != Mode::Singleton {
             return wrong(

@@ -89,16 +89,16 @@ impl FromStr for Size {
     }
 }
 
-/// Which of a program's replies wait until what it has written to its volumes is replicated.
+/// Which of a program's replies wait until what it has written to its volumes and `files` is replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum SyncReplies {
     /// All but the responses to GET, HEAD and OPTIONS.
-    #[default]
     Writes,
-    /// Those responses too.
+    /// Every reply.
+    #[default]
     All,
     /// None, because the program calls fsync before it acknowledges anything.
     Off,

@@ -82,8 +82,8 @@ pub fn is_relayed(peer: SocketAddr, here: SocketAddr) -> bool {
 }
 
 fn is_local(client: SocketAddr, server: SocketAddr) -> bool {
-    let ip = client.ip().to_canonical();
-    ip.is_loopback() || ip == server.ip().to_canonical()
+    let [client, server] = [client, server].map(|end| end.ip().to_canonical());
+    client.is_loopback() || server.is_loopback() || client == server
 }
 
 /// Returns the socket at the `local` end of a connection to `remote`, if a process has it open.

@@ -18,6 +18,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::relay;
+
 /// Maximum number of bytes read from an HTTP response.
 const MAX_RESPONSE_BYTES: u64 = 4 << 20;
 /// Maximum number of redirects to another scheme or host name that a check follows.
@@ -51,6 +53,8 @@ pub enum ProbeError {
     IngressPort(u16, Box<ProbeError>),
     #[error("the port {0} in `http` or `tcp`: it did not answer in time")]
     IngressPortTimeout(u16),
+    #[error("the port {0} in `http` or `tcp`: {1}")]
+    OnlyLocal(u16, io::Error),
 }
 
 /// Why a page fails its check. Each message follows its URL.
@@ -94,6 +98,8 @@ pub struct Probe {
     is_lenient: bool,
     /// For a stack, the service and its container's addresses, which take the place of loopback.
     inside: Option<(String, Vec<IpAddr>)>,
+    /// Whether it connects for a client, which must not seem to be on loopback. A check is, and may.
+    is_for_client: bool,
 }
 
 /// The received part of an HTTP response.
@@ -126,6 +132,7 @@ impl Probe {
             ingress: None,
             is_lenient: false,
             inside: None,
+            is_for_client: false,
         }
     }
 
@@ -153,7 +160,11 @@ impl Probe {
             Some(http) if definition.ready == Ready::Tcp(http.port) => {
                 let address = format!("localhost:{}", http.port);
                 let readiness = Ready::Http { address, path: "/".to_owned() };
-                Probe { readiness, is_lenient: true, ..probe }
+                Probe { readiness, is_lenient: true, ..probe.for_client() }
+            }
+            // A program may believe `X-Forwarded-Proto` only from loopback, and redirect every client.
+            Some(http) if matches!(&definition.ready, Ready::Http { address, .. } if port_of(address) == http.port) => {
+                probe.for_client()
             }
             _ => probe,
         }
@@ -162,6 +173,11 @@ impl Probe {
     /// Makes the check connect to a container of `service`, which has these `addresses` while it runs.
     pub fn inside(self, service: &str, addresses: Vec<IpAddr>) -> Probe {
         Probe { inside: Some((service.to_owned(), addresses)), has_proxy: Some(false), ..self }
+    }
+
+    /// Makes it connect as it must for a client.
+    pub fn for_client(self) -> Probe {
+        Probe { is_for_client: true, ..self }
     }
 
     /// Runs the check once. A program without a network check always passes.
@@ -186,17 +202,20 @@ impl Probe {
         result
     }
 
-    /// Like [`check`](Self::check), but also requires that something listens on each of `ports`.
+    /// Like [`check`](Self::check), but also requires that clients can reach each of `ports`.
     pub async fn check_with_ports(
         &mut self,
         ports: impl IntoIterator<Item = u16>,
         within: Duration,
     ) -> Result<(), ProbeError> {
         self.check(within).await?;
-        for port in ports.into_iter().filter(|port| self.readiness != Ready::Tcp(*port)) {
+        for port in ports {
             let connected = timeout(within, self.connect_tcp(port)).await;
             let connected = connected.map_err(|_| ProbeError::IngressPortTimeout(port))?;
-            connected.map_err(|why| ProbeError::IngressPort(port, Box::new(why)))?;
+            let stream = connected.map_err(|why| ProbeError::IngressPort(port, Box::new(why)))?;
+            // It does not connect from that address, which MySQL would block after some aborted logins.
+            let source = stream.peer_addr().map_or(Ok(None), |it| relay::own_address(it.ip()));
+            source.map_err(|why| ProbeError::OnlyLocal(port, why))?;
         }
         Ok(())
     }
@@ -231,12 +250,12 @@ impl Probe {
         let Some(first) = own.first() else {
             return self.connect(&LOOPBACK, port).await.map_err(refused);
         };
-        let error = match connect_any(&own, port).await {
+        let error = match self.connect_any(&own, port).await {
             Ok(stream) => return Ok(stream),
             Err(error) => error,
         };
         let address = SocketAddr::new(*first, port);
-        Err(match connect_any(&LOOPBACK, port).await {
+        Err(match self.connect_any(&LOOPBACK, port).await {
             Ok(_) => ProbeError::LoopbackOnly(port, address),
             Err(_) => refused(error),
         })
@@ -248,13 +267,31 @@ impl Probe {
             Some((_, addresses)) if addresses.is_empty() => {
                 return Err(io::Error::other("it is not running"));
             }
-            Some((_, addresses)) => return connect_any(addresses, port).await,
+            Some((_, addresses)) => return self.connect_any(addresses, port).await,
             None => {}
         }
-        match connect_any(loopback, port).await {
+        match self.connect_any(loopback, port).await {
             Ok(stream) => Ok(stream),
-            Err(error) => connect_any(&self.own_addresses().await, port).await.map_err(|_| error),
+            Err(error) => {
+                self.connect_any(&self.own_addresses().await, port).await.map_err(|_| error)
+            }
         }
+    }
+
+    /// Tries each address in turn. Returns the first successful connection, or the first error.
+    async fn connect_any(&self, addresses: &[IpAddr], port: u16) -> io::Result<TcpStream> {
+        let mut first = None;
+        for to in addresses.iter().map(|ip| SocketAddr::new(*ip, port)) {
+            let connected = match self.is_for_client {
+                true => relay::connect(to).await,
+                false => relay::connect_as(None, to).await,
+            };
+            match connected {
+                Ok(stream) => return Ok(stream),
+                Err(error) => drop(first.get_or_insert(error)),
+            }
+        }
+        Err(first.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
     }
 
     /// Returns the published addresses that belong to this machine. Behind NAT, the advertised
@@ -418,18 +455,6 @@ async fn read_response(stream: TcpStream, into: &mut Response) -> io::Result<()>
             return Ok(());
         }
     }
-}
-
-/// Tries each address in turn. Returns the first successful connection, or the first error.
-async fn connect_any(addresses: &[IpAddr], port: u16) -> io::Result<TcpStream> {
-    let mut first = None;
-    for ip in addresses {
-        match crate::relay::connect((*ip, port)).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => drop(first.get_or_insert(error)),
-        }
-    }
-    Err(first.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
 }
 
 fn interface_addresses() -> Vec<IpAddr> {

@@ -2,19 +2,50 @@
 //! zones, and health checks.
 //!
 //! Their target comes from a definition or a service's registration, and may be one of the listeners that
-//! trust local clients. So each is [marked](quorate_platform::peer::mark_relayed).
+//! trust local clients. So each is [marked](quorate_platform::peer::mark_relayed). Programs trust local clients
+//! too, and see no mark, so a client's connection to a loopback address comes from the machine's own address.
+
+#[cfg(not(madsim))]
+pub mod published;
+#[cfg_attr(madsim, path = "relay/simulated.rs")]
+mod source;
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 
-/// Opens a connection that no node takes for its owner's.
+use self::source::connect_from;
+pub(crate) use self::source::own_address;
+#[cfg(madsim)]
+pub use self::source::published;
+
+/// Opens a connection for a client, which neither a node nor a program takes for a local one.
 ///
 /// # Errors
 ///
 /// Fails if the connection cannot be opened or marked.
 pub async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+    let mut first = None;
+    for to in lookup_host(address).await? {
+        match async { connect_as(own_address(to.ip())?, to).await }.await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => drop(first.get_or_insert(error)),
+        }
+    }
+    Err(first.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
+}
+
+/// Opens a marked connection from an address of this machine, or from the one that the kernel chooses.
+///
+/// # Errors
+///
+/// Fails if the connection cannot be opened or marked.
+pub async fn connect_as(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
+    let stream = match from {
+        Some(from) => connect_from(from, to).await?,
+        None => TcpStream::connect(to).await?,
+    };
     // Simulated sockets are not the kernel's.
     #[cfg(not(madsim))]
     quorate_platform::peer::mark_relayed(&stream, stream.local_addr()?, stream.peer_addr()?)?;

@@ -81,7 +81,7 @@ class Relays(Case):
         self.assertFalse(node.succeeds("reg", "get", "a"))
 
     def test_a_forwarded_client_is_no_trusted_proxy(self) -> None:
-        node = self.relay("--ingress-proxy", "127.0.0.0/8")
+        node = self.relay("--ingress-proxy", "0.0.0.0/0")
         port = free_port()
         echo = (
             "from wsgiref.simple_server import make_server\n"
@@ -98,10 +98,10 @@ class Relays(Case):
             f"tcp = [{{ listen = {port_of(at)}, port = {port_of(self.ingress)} }}]",
         )
         claim = {"Host": "shop.test", "X-Forwarded-For": "198.51.100.9"}
-        for address, seen in [(self.ingress, b"198.51.100.9"), (at, b"127.0.0.1")]:
+        for address, is_believed in [(self.ingress, True), (at, False)]:
             self.await_ready(node)
-            answer = retry(partial(ask, address, "GET", "/", None, **claim), tolerate=(OSError,))
-            self.assertEqual(answer, (200, seen))
+            status, seen = retry(partial(ask, address, "GET", "/", None, **claim), tolerate=(OSError,))
+            self.assertEqual((status, seen == b"198.51.100.9"), (200, is_believed))
 
 
 class Secrets(Case):

@@ -62,15 +62,15 @@ class Failover(Case):
         found = (self.site.mount_point(self.site.await_takeover(primary)) / "log").read_text()
         self.assertIn(found, ["first", "firstsecond"])
 
-    def test_only_a_reply_to_a_write_waits_for_the_replicas(self) -> None:
+    def test_a_reply_waits_for_as_many_replicas_as_copies_says(self) -> None:
         primary = self.start(volume="copies = 3")
         body = self.put(primary, "old")
         standby = self.site.other_than(primary)
         self.lan.pause(standby)
         with self.assertRaises(TimeoutError):
             self.site.ask(primary, "PUT", "/new", b"new", timeout_s=1.5)
-        self.assertEqual(self.site.ask(primary, "GET", "/old", timeout_s=1.5), body)
         self.lan.resume(standby)
+        self.assertEqual(self.site.ask(primary, "GET", "/old"), body)
         self.put(primary, "new")
         self.assertEqual(self.site.settled(), primary)
 
@@ -295,7 +295,7 @@ class Data(Case):
         self.put(primary, "file", 5 * MB)
         until("the status has its size", lambda: self.site.volume(1).get("used_bytes", 0) > 5 * MB)
         self.assertRegex(self.site.status_text(1), r"volume data at data: .* used, each fsync needs 2 replicas")
-        self.assertIn("a reply through the ingress", self.site.status_text(1))
+        self.assertIn("a reply through Quorate", self.site.status_text(1))
         with self.lan.inside(1):
             metrics = urlopen("http://127.0.0.1:4480/metrics").read().decode()
         self.assertIn(f'quorate_volume_used_bytes{{app="{NAME}"}}', metrics)

@@ -80,7 +80,8 @@ impl Client {
             spawn_blocking(move || open_socket(peer, here)).await.ok()?.map(|it| it.user)
         };
         let user = *self.user.get_or_init(look_up).await;
-        let is_local = peer.ip() == here.ip() || peer.ip().to_canonical().is_loopback();
+        let is_local = peer.ip() == here.ip()
+            || [peer, here].iter().any(|it| it.ip().to_canonical().is_loopback());
         let mut tokens = confined.into_iter().filter(|(uid, _)| Some(*uid) == user);
         match (tokens.next(), tokens.next()) {
             // A local socket that has no user was closed before the lookup.

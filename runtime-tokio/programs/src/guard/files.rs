@@ -61,6 +61,8 @@ pub(super) enum FileEvent {
     Verified(Verified),
     /// The replicas have the files of the command with this number, which has ended so.
     Ran(u64, Exit),
+    /// The answer to [`FileThread::capture`].
+    Captured,
     /// The thread has closed the archive. `Ok` means that the replicas have all that the program wrote.
     Ended(Result<(), FilesError>),
 }
@@ -72,6 +74,8 @@ enum Request {
     Flush(Commit),
     /// Report the end of a command once the replicas have every closed file, and confirm that.
     Ran(u64, Exit, oneshot::Sender<()>),
+    /// Report once the replicas have every file, whether it is open or not.
+    Capture,
     Verify(u64),
     Stop,
 }
@@ -84,7 +88,7 @@ struct Inbox {
 
 /// The watchdog's handle to the thread.
 pub(super) struct FileThread {
-    /// Holds at most one request per gate, one per thread of the program and per command, one of the scrubber, and the requests to stop.
+    /// Holds at most one request per gate, one per thread of the program and per command, one of the scrubber, one for replies, and the requests to stop.
     requests: Sender<Request>,
     events: mpsc::Receiver<FileEvent>,
     late_events: mpsc::WeakSender<FileEvent>,
@@ -164,6 +168,11 @@ impl FileThread {
                 drop(events.send(FileEvent::Ran(number, exit)).await);
             }
         });
+    }
+
+    /// Has the thread report once the replicas have all that the program has written, for its replies.
+    pub(super) fn capture(&self) {
+        drop(self.requests.send(Request::Capture));
     }
 
     /// Has the thread compare a part of the directories with the archive.
@@ -330,6 +339,7 @@ fn serve(
     let mut fsyncs = Vec::new();
     let mut commands = Vec::new();
     let mut attempts = Vec::new();
+    let mut has_replies = false;
     for request in requests {
         match request {
             Request::Barrier(reply) => commits.push(reply),
@@ -350,11 +360,13 @@ fn serve(
             Request::Ran(number, exit, confirm) => {
                 commands.push((FileEvent::Ran(number, exit), confirm));
             }
+            Request::Capture => (has_replies, scope) = (true, Scope::All),
             Request::Verify(index) => reporter.send(FileEvent::Verified(archiver.verify(index))),
             Request::Stop => flow = ControlFlow::Break(()),
         }
     }
-    if !commits.is_empty() || !fsyncs.is_empty() || !commands.is_empty() || !attempts.is_empty() {
+    let has_calls = !commits.is_empty() || !fsyncs.is_empty() || !attempts.is_empty();
+    if has_calls || has_replies || !commands.is_empty() {
         archiver.capture(scope, &mut reporter.progress())?;
     }
     // A container's file is recognized by its directory, which may have been new.
@@ -365,6 +377,9 @@ fn serve(
     // A gate that has ended needs no reply.
     commits.into_iter().for_each(|reply| _ = reply.send(()));
     fsyncs.into_iter().for_each(Commit::go_on);
+    if has_replies {
+        reporter.send(FileEvent::Captured);
+    }
     for (event, confirm) in commands {
         // A job has no receiver for this confirmation.
         let _ = confirm.send(());

@@ -94,6 +94,8 @@ pub enum WatchdogCommand {
     Synced(u64, bool),
     /// Verify a part of the replicated directories, from this index on.
     Verify(u64),
+    /// Replicate all that the program has written to those directories, and then report that.
+    Capture,
     /// Execute the program that is [held](Spec::hold).
     Begin,
     /// Start the command with this number beside the program.
@@ -133,6 +135,8 @@ pub enum WatchdogEvent {
     Files(String),
     /// All current warnings about its data.
     Warnings(Vec<String>),
+    /// The reply to [`WatchdogCommand::Capture`].
+    Captured,
     /// The reply to [`WatchdogCommand::Verify`]. After damage, the program is restarted.
     Verified(quorate_files::Verified),
     /// The program is still saving, so it may get more than [`Spec::stop_ms`].

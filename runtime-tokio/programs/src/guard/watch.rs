@@ -167,6 +167,9 @@ async fn guard() -> io::Result<()> {
                 Some(WatchdogCommand::Verify(index)) => {
                     syncs.iter().flat_map(|it| &it.files).for_each(|files| files.verify(index));
                 }
+                Some(WatchdogCommand::Capture) => {
+                    syncs.iter().flat_map(|it| &it.files).for_each(FileThread::capture);
+                }
                 Some(WatchdogCommand::HoldUntil(time)) => hold_until = Some(time),
                 Some(WatchdogCommand::Begin) => if let Some(child) = &mut program.begins {
                     hold_until = None;
@@ -218,6 +221,9 @@ async fn guard() -> io::Result<()> {
                 },
                 SyncEvent::Files(FileEvent::Ran(number, exit)) => {
                     let _ = send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await;
+                }
+                SyncEvent::Files(FileEvent::Captured) => {
+                    let _ = send(&mut node, &WatchdogEvent::Captured).await;
                 }
                 SyncEvent::Files(FileEvent::Status(text)) => {
                     let _ = send(&mut node, &WatchdogEvent::Files(text)).await;

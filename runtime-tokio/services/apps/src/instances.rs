@@ -9,7 +9,6 @@ mod image;
 pub mod ingresses;
 mod migrate;
 mod survey;
-mod synced;
 pub mod traffic;
 pub mod tunnel;
 mod usage;

@@ -1,7 +1,10 @@
 //! The node's handle to a program and its watchdog.
 
 pub(crate) mod commands;
+pub(crate) mod ports;
+mod replies;
 mod stop;
+pub(crate) mod synced;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -96,6 +99,9 @@ pub(crate) struct Program {
     has_data: bool,
     /// The barrier of its volumes.
     pub(crate) barrier: Option<Barrier>,
+    /// The barrier of its `files`.
+    captures: Option<replies::Captures>,
+    ports: ports::Ports,
 }
 
 impl Program {
@@ -135,6 +141,7 @@ impl Program {
             (watch::channel(StopRequest::NotYet), watch::channel(ProgramStatus::default()));
         let stream = UnixStream::from_std(ours)?;
         let (requests, received) = mpsc::channel(MAX_COMMANDS);
+        let captures = spec.files.as_ref().map(|_| replies::Captures::start(requests.clone()));
         let (guard, folder) = (guard.to_owned(), folder.to_owned());
         task::spawn(async move {
             if let Some(mut probe) = probe {
@@ -160,6 +167,8 @@ impl Program {
             stop_ms,
             has_data,
             barrier,
+            captures,
+            ports: ports::Ports::default(),
         })
     }
 
@@ -337,6 +346,10 @@ async fn supervise(
                     syncs.spawn(task::boxed(answer_sync(number, database, synced)));
                     continue;
                 }
+                if let Ok(WatchdogEvent::Captured) = word {
+                    commands.on_captured();
+                    continue;
+                }
                 if let Ok(WatchdogEvent::Started(_)) = word {
                     // The directories have been made equal to the archive.
                     let damage = archive.as_ref().map(Database::directory_damage);
@@ -363,7 +376,7 @@ async fn supervise(
                     Ok(WatchdogEvent::Killed) => status.stop.was_killed = true,
                     Ok(WatchdogEvent::Saving) => status.stop.has_exited = true,
                     Ok(WatchdogEvent::Unsaved(why)) => status.stop.unsaved = Some(why),
-                    Ok(WatchdogEvent::Syncs(..)) | Err(_) => {}
+                    Ok(WatchdogEvent::Syncs(..) | WatchdogEvent::Captured) | Err(_) => {}
                 });
             }
             Some((index, reply)) = async { checks.as_mut()?.recv().await }, if check_reply.is_none() => {

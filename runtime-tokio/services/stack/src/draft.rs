@@ -95,8 +95,14 @@ impl Draft {
             take_over: earlier.plan().and_then(|it| it.take_over.clone()),
             ..Plan::default()
         });
-        let mut project =
-            Project { withheld: std::mem::take(&mut ports.withheld), ..Project::default() };
+        if settings.of_definition().get("sync_replies").is_none_or(|it| it != "off") {
+            ports.pass_through_node(&model);
+        }
+        let mut project = Project {
+            withheld: std::mem::take(&mut ports.withheld),
+            published: std::mem::take(&mut ports.published),
+            ..Project::default()
+        };
         project.templates = reading.templates.clone();
 
         let mut mounts = Mounts::new(reading, &mut project, &settings, earlier);

@@ -73,6 +73,11 @@ impl Project {
                 is_udp: port["protocol"] == "udp",
             }));
         }
+        all.extend(self.published.iter().map(|port| MachinePort {
+            address: port.ip.filter(|it| !it.is_unspecified()),
+            number: Some(port.first).filter(|first| *first != 0 && *first == port.last),
+            is_udp: false,
+        }));
         all
     }
 

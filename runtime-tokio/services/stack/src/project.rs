@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use quorate_apps::ingress::published::PublishedPort;
 use quorate_apps::stack::delivery::Permissions;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
@@ -35,8 +36,11 @@ pub struct Project {
     pub(crate) sealed: BTreeMap<String, String>,
     /// The services and targets of the anonymous volumes that are left to the engine.
     pub(crate) excluded: BTreeSet<(String, String)>,
-    /// The positions in each service's `ports` that are not published, because the ingress serves them.
+    /// The positions in each service's `ports` that the engine does not publish, because a node serves them.
     pub(crate) withheld: BTreeMap<String, BTreeSet<usize>>,
+    /// Those of them that the node which runs the stack publishes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub published: BTreeSet<PublishedPort>,
     /// The owners and modes of its confidential files, by place. Any other can be read by all.
     #[serde(default)]
     pub(crate) sealed_permissions: BTreeMap<String, Permissions>,

@@ -156,7 +156,8 @@ fn a_sidecar_is_replaced_with_its_service_and_stopped_first() {
 fn the_served_port_is_not_published() {
     let model = json!({ "services": { "web": { "image": "a", "ports": [port(8080, 80), port(443, 443), port(2222, 22)] } } });
     let draft = draft(model, &[("host", "a.example")]);
-    assert_eq!(render(&draft.project, &[])["services"]["web"]["ports"], json!([port(2222, 22)]));
+    assert_eq!(render(&draft.project, &[])["services"]["web"]["ports"], json!([]));
+    assert_eq!(Vec::from_iter(draft.project.published.iter().map(|it| it.target)), [22]);
     assert_eq!(
         Vec::from_iter(&draft.definition.stack.unwrap().services["web"].ports),
         ["2222/tcp"]

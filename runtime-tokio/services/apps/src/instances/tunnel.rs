@@ -14,9 +14,9 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::synced::Synced;
 use super::{Instances, Refusal, Request, TIMEOUT, send_verdict};
 use crate::Apps;
+use crate::program::synced::Synced;
 
 /// A byte stream in both directions.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -84,7 +84,7 @@ impl Instances {
     }
 
     /// Like [`connect`](Self::connect), for any destination. With `is_read_only` the connection is for
-    /// requests that change nothing, whose responses do not wait for the program's volumes.
+    /// requests that change nothing, whose responses do not wait for the replicas.
     #[doc(hidden)]
     pub async fn connect_to(
         &self,
@@ -123,7 +123,7 @@ async fn connect(
     let (served, guard) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
     let (service, port) = served.definition.locate(to).ok_or(Refusal::NotReady)?;
     let probe = Probe::of_app(&served.definition, apps.node.address());
-    let probe = served.program.aim(probe, service);
+    let probe = served.program.aim(probe, service).for_client();
     let connected = timeout(TIMEOUT, probe.connect_tcp(port)).await.map_err(io::Error::from)?;
     let stream = connected.map_err(|error| Refusal::Failed(error.to_string()))?;
     stream.set_nodelay(true)?;
@@ -132,9 +132,9 @@ async fn connect(
         Destination::Tcp(_) => (Box::new(stream), Guard(None)),
         _ => (Box::new(HttpStream(stream)), Guard(Some(guard))),
     };
-    Ok(match served.program.barrier.filter(|_| served.definition.syncs_replies(is_read_only)) {
-        Some(barrier) => (Box::new(Synced::new(stream, move || barrier.pass())), guard),
-        None => (stream, guard),
+    Ok(match served.definition.syncs_replies(is_read_only) {
+        true => (Box::new(Synced::new(stream, served.program)), guard),
+        false => (stream, guard),
     })
 }
 

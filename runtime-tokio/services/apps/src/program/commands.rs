@@ -8,7 +8,7 @@ use quorate_programs::guard::commands::SideCommand;
 use quorate_programs::guard::{Exit, WatchdogCommand};
 use quorate_replica_host::databases::volume::Barrier;
 use quorate_runtime_tokio::task;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 /// Time that a command gets to exit after SIGTERM, unless its program gets more.
@@ -36,11 +36,15 @@ pub(super) enum Request {
     Start(u64, SideCommand, watch::Sender<Progress>),
     Signal(u64, bool),
     EndInput(u64),
+    Capture(oneshot::Sender<()>),
 }
 
-/// The commands that a watchdog is running.
+/// The requests that a watchdog has not finished.
 #[derive(Default)]
-pub(super) struct Commands(BTreeMap<u64, watch::Sender<Progress>>);
+pub(super) struct Commands {
+    running: BTreeMap<u64, watch::Sender<Progress>>,
+    capture: Option<oneshot::Sender<()>>,
+}
 
 impl Commands {
     /// Returns the message for the watchdog, unless the request is refused.
@@ -53,13 +57,13 @@ impl Commands {
             Request::Begin => Some(WatchdogCommand::Begin),
             Request::HoldUntil(time) => Some(WatchdogCommand::HoldUntil(time)),
             Request::Waited(time) => Some(WatchdogCommand::Waited(time)),
-            Request::Start(_, _, progress) if self.0.len() >= MAX_COMMANDS => {
+            Request::Start(_, _, progress) if self.running.len() >= MAX_COMMANDS => {
                 let why = format!("{MAX_COMMANDS} commands are already running beside the program");
                 progress.send_replace(Some(Some(Err(CommandError::NotStarted(why)))));
                 None
             }
             Request::Start(id, command, progress) => {
-                self.0.insert(id, progress);
+                self.running.insert(id, progress);
                 Some(WatchdogCommand::Run(
                     id,
                     SideCommand { run: expand(&command.run, env), ..command },
@@ -67,15 +71,24 @@ impl Commands {
             }
             Request::Signal(id, kills) => Some(WatchdogCommand::Signal(id, kills)),
             Request::EndInput(id) => Some(WatchdogCommand::EndInput(id)),
+            Request::Capture(reply) => {
+                assert!(self.capture.replace(reply).is_none(), "captures follow each other");
+                Some(WatchdogCommand::Capture)
+            }
         }
     }
 
+    pub(super) fn on_captured(&mut self) {
+        // Its task ends only with the watchdog.
+        let _ = self.capture.take().map(|reply| reply.send(()));
+    }
+
     pub(super) fn on_started(&self, id: u64) {
-        self.0.get(&id).inspect(|progress| drop(progress.send_replace(Some(None))));
+        self.running.get(&id).inspect(|progress| drop(progress.send_replace(Some(None))));
     }
 
     pub(super) fn on_ended(&mut self, id: u64, exit: Result<Exit, CommandError>) {
-        self.0.remove(&id).inspect(|progress| drop(progress.send_replace(Some(Some(exit)))));
+        self.running.remove(&id).inspect(|progress| drop(progress.send_replace(Some(Some(exit)))));
     }
 }
 

@@ -42,6 +42,8 @@ enum StartError {
     Program(#[from] ProgramEnded),
     #[error(transparent)]
     Release(#[from] ReleaseError),
+    #[error(transparent)]
+    Port(#[from] crate::program::ports::PortError),
     #[error("the process that starts its services {0}")]
     Failed(Exit),
     /// The watchdog's message.
@@ -164,7 +166,7 @@ impl Start {
         };
         // The volume's barrier is not awaited, because nothing has been acknowledged yet.
         match async { program.run(command).await?.exited().await }.await {
-            Ok(Exit::Code(0)) => Ok(()),
+            Ok(Exit::Code(0)) => Ok(program.check_published(definition, self.deploy).await?),
             Ok(exit) => Err(StartError::Failed(exit)),
             Err(CommandError::NotStarted(why)) => Err(StartError::NotStarted(why)),
             Err(CommandError::ProgramStopped) => {
@@ -188,6 +190,7 @@ impl Start {
             artifact: provisions.directory(definition),
             volume: volume::host_path(&provisions.folder, definition, &name),
         };
+        self.program.publish(&definition.name, &plan.project.published);
         let folder = provisions.folder.join(definition.name.as_str());
         let companions =
             definition.release.first().map_or_default(|it| plan.project.companions(it));
