@@ -31,6 +31,7 @@ mod job;
 mod log;
 mod message;
 mod overlay;
+pub mod pace;
 mod patch;
 pub mod planted;
 mod recovery;

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_volume::pace::Sample;
 use quorate_volume::{Error, Io, Outcome, Replica, Session, ext4};
 
 use crate::host::{Failure, Volume};
@@ -47,6 +48,24 @@ struct BusyTime {
     earlier: Duration,
 }
 
+/// Measures how fast the replicas take the writes.
+#[derive(Debug, Default)]
+struct Meter {
+    /// When the first write since the last flush began, and the bytes since then.
+    unflushed: Option<(Instant, u64)>,
+    sample: Sample,
+}
+
+impl Meter {
+    fn on_flushed(&mut self, began: Instant, covered: Option<(Instant, u64)>) {
+        let Some((since, bytes)) = covered else { return };
+        let waited_us = began.elapsed().as_micros() as u64;
+        self.sample.bytes += bytes;
+        self.sample.span_us += since.elapsed().as_micros() as u64;
+        self.sample.flush_us = Some(self.sample.flush_us.map_or(waited_us, |it| it.min(waited_us)));
+    }
+}
+
 /// The device of one session of the primary.
 #[derive(Debug)]
 pub struct Live {
@@ -56,6 +75,7 @@ pub struct Live {
     /// The number of writes that [may have committed](ext4::may_commit), and of those that are durable.
     commits: AtomicU64,
     durable_commits: AtomicU64,
+    meter: Mutex<Meter>,
 }
 
 impl Live {
@@ -68,6 +88,7 @@ impl Live {
             busy: Mutex::default(),
             commits: 0.into(),
             durable_commits: 0.into(),
+            meter: Mutex::default(),
         }
     }
 
@@ -76,6 +97,16 @@ impl Live {
     pub fn busy_time(&self) -> Duration {
         let busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
         busy.earlier + busy.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns what its flushes have done since the last call.
+    #[must_use]
+    pub fn take_sample(&self) -> Sample {
+        std::mem::take(&mut self.meter().sample)
+    }
+
+    fn meter(&self) -> MutexGuard<'_, Meter> {
+        self.meter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes all earlier writes durable.
@@ -133,6 +164,7 @@ impl Device for Live {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
+        self.meter().unflushed.get_or_insert_with(|| (Instant::now(), 0)).1 += data.len() as u64;
         self.request(|replica, io| replica.write(io, self.session, offset, data))?;
         self.commits.fetch_add(ext4::may_commit(offset, data).into(), Ordering::SeqCst);
         Ok(())
@@ -148,8 +180,11 @@ impl Device for Live {
             let is_attached = self.volume.lock()?.replica.is_attached(self.session);
             return is_attached.then_some(()).ok_or(Refusal::Fenced);
         }
+        let began = Instant::now();
+        let covered = self.meter().unflushed.take();
         self.flush_all()?;
         self.durable_commits.fetch_max(commits, Ordering::SeqCst);
+        self.meter().on_flushed(began, covered);
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use quorate_volume::capacity::Usage;
 use serde::{Deserialize, Serialize};
 
-pub use mounts::withhold;
+pub use mounts::{limit_dirty_pages, withhold};
 pub use table::has_mounts;
 
 /// The first argument of a helper.
@@ -61,7 +61,7 @@ pub enum Task {
         /// Who is given them.
         owner: Option<Owner>,
     },
-    /// Answers each byte of its input with a [`Synced`], after a `syncfs` of what `Mount` has mounted.
+    /// Answers each [`Request`] in its input with a [`Synced`], for what `Mount` has mounted.
     Sync {
         /// The file that shows the device.
         image: PathBuf,
@@ -106,6 +106,19 @@ pub enum Task {
         /// The copy, which must not exist.
         to: PathBuf,
     },
+}
+
+/// A byte of the input of [`Task::Sync`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum Request {
+    /// Makes all writes durable in the journal. Without any, it does not touch the disk.
+    Commit,
+    /// Also writes them to their places.
+    WriteBack,
+    /// Only reads the figures.
+    Examine,
 }
 
 /// The answer of [`Task::Sync`], as a line of JSON.

@@ -2,27 +2,31 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use quorate_platform::fs::Entry;
 use quorate_volume::BLOCK_BYTES;
+use quorate_volume::ext4::Superblock;
 use rustix::fs::StatVfsMountFlags;
 
 use super::table::{self, Mount};
-use super::{Directory, HelperError, Owner, Result, Synced, directories, failed, tools};
+use super::{Directory, HelperError, Owner, Request, Result, Synced, directories, failed, tools};
 use crate::kernel;
+use crate::support::kernel_version;
 
-/// Maximum size of the volume's dirty pages, in bytes. An fsync may have to write all of them, and by
-/// default they can fill a fifth of the memory.
-const MAX_DIRTY_BYTES: u64 = 16 << 20;
+/// The oldest kernel in which a commit of the journal includes what was written through a mapping.
+const JOURNALS_MAPPINGS: (u32, u32) = (5, 10);
+/// Time that the kernel gets to record an error in the superblock, and the interval at which that is read.
+const MARK_TIMEOUT: Duration = Duration::from_secs(2);
+const MARK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of blocks that ext4 withholds by default, for metadata that cannot fail.
 const MIN_RESERVED_BLOCKS: u64 = 4_096;
 
 pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
     tools::mount(image, root)?;
-    let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
-    limit_dirty_pages(&mount, true);
     let list = || {
         fs::read_dir(root)?
             .try_for_each(|it| writeln!(io::stdout(), "{}", it?.file_name().display()))
@@ -53,16 +57,21 @@ pub(super) fn bind(root: &Path, volumes: &[Directory], owner: Option<Owner>) -> 
     Ok(())
 }
 
+/// Makes writers wait while the loop device with this minor number has `bytes` of dirty pages.
+pub fn limit_dirty_pages(device: u32, bytes: u64) {
+    set_dirty_limit(&format!("7:{device}"), Some(bytes));
+}
+
 /// Sets or lifts the limit. It belongs to the loop device, which outlives the mount.
-fn limit_dirty_pages(mount: &Mount, is_limited: bool) {
-    let settings = Path::new("/sys/class/bdi").join(&mount.device);
+fn set_dirty_limit(device: &str, bytes: Option<u64>) {
+    let settings = Path::new("/sys/class/bdi").join(device);
     let set = |name: &str, value: u64| fs::write(settings.join(name), value.to_string());
     // Without a limit, commits only wait longer beside a large write. Before Linux 6.2 the smallest is
     // one percent.
-    let _ = set("strict_limit", is_limited.into());
-    let _ = match is_limited {
-        true => set("max_bytes", MAX_DIRTY_BYTES).or_else(|_| set("max_ratio", 1)),
-        false => set("max_ratio", 100),
+    let _ = set("strict_limit", bytes.is_some().into());
+    let _ = match bytes {
+        Some(bytes) => set("max_bytes", bytes).or_else(|_| set("max_ratio", 1)),
+        None => set("max_ratio", 100),
     };
 }
 
@@ -78,12 +87,36 @@ pub fn withhold(device: u32, bytes: u64) -> io::Result<()> {
 /// Writes all dirty data of a mount to its device, and flushes that.
 fn sync(root: &Path, directory: &File) -> Result<rustix::fs::StatVfs> {
     kernel::sync_file_system(directory).map_err(failed("sync", root))?;
+    examine(root, directory)
+}
+
+/// An fsync of a directory commits the whole journal, which with `data=journal` has every write.
+fn commit(root: &Path, directory: &File) -> Result<rustix::fs::StatVfs> {
+    directory.sync_all().map_err(failed("sync", root))?;
+    examine(root, directory)
+}
+
+fn examine(root: &Path, directory: &File) -> Result<rustix::fs::StatVfs> {
     let status =
         rustix::fs::fstatvfs(directory).map_err(|error| failed("examine", root)(error.into()))?;
-    // `syncfs` succeeds on such a file system, although it has dropped the data.
+    // A sync succeeds on such a file system, although it has dropped the data.
     match status.f_flag.contains(StatVfsMountFlags::RDONLY) {
         true => Err(HelperError::ReadOnly),
         false => Ok(status),
+    }
+}
+
+/// A sync fails as soon as the kernel finds an inconsistency, and the node then ends the device. The mark that
+/// makes the next mount repair it is written a little later. This returns at once if the device has failed.
+fn await_error_mark(device: &File) {
+    let deadline = Instant::now() + MARK_TIMEOUT;
+    let mut first = [0; BLOCK_BYTES];
+    while Instant::now() < deadline && device.read_exact_at(&mut first, 0).is_ok() {
+        if Superblock::read(&first).is_none_or(|it| it.has_errors) {
+            // The sync's own error is reported.
+            return drop(device.sync_data());
+        }
+        thread::sleep(MARK_POLL_INTERVAL);
     }
 }
 
@@ -91,12 +124,21 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
     let directory = File::open(root).map_err(failed("open", root))?;
     let device_file = File::open(image).map_err(failed("open", image))?;
     let device = directory.metadata().map_err(failed("examine", root))?.dev();
+    let has_whole_commits = kernel_version().is_some_and(|it| it >= JOURNALS_MAPPINGS);
     let mut request = [0];
     while io::stdin().read(&mut request).map_err(failed("read", "stdin".as_ref()))? > 0 {
-        let status = sync(root, &directory)?;
-        // Some kernels report success after the device has failed. A device never recovers, so one that
-        // still answers has received everything.
-        device_file.sync_data().map_err(failed("flush", image))?;
+        let is_sync = request != [Request::Examine as u8];
+        let status = match request == [Request::Commit as u8] && has_whole_commits {
+            _ if !is_sync => examine(root, &directory),
+            true => commit(root, &directory),
+            false => sync(root, &directory),
+        };
+        let status = status.inspect_err(|_| await_error_mark(&device_file))?;
+        if is_sync {
+            // Some kernels report success after the device has failed. A device never recovers, so one that
+            // still answers has received everything.
+            device_file.sync_data().map_err(failed("flush", image))?;
+        }
         let is_mounted = |path: &&PathBuf| fs::metadata(path).is_ok_and(|it| it.dev() == device);
         if let Some(path) = paths.iter().find(|path| !is_mounted(path)) {
             return Err(HelperError::Unmounted(path.clone()));
@@ -121,7 +163,7 @@ pub(super) fn unmount(root: &Path) -> Result<()> {
 
 /// Removes every mount of a file system. The first is removed last, because it leads to the others.
 fn remove(first: &Mount) -> Result<()> {
-    limit_dirty_pages(first, false);
+    set_dirty_limit(&first.device, None);
     for mount in table::read()?.iter().rev().filter(|mount| mount.device == first.device) {
         kernel::unmount(&mount.target).map_err(failed("unmount", &mount.target))?;
         // This also ends the copies of the mount in other namespaces, and leaves no directory in which a

@@ -1,12 +1,13 @@
-//! Syncs the mounted file system: for the replies that wait, and regularly for everything else.
+//! Syncs the mounted file system: for the replies that wait, for writers at the limit, and regularly for everything else.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::procedures::barrier::{self, FileSystem};
+use quorate_volume::pace::Pace;
 use quorate_volume_host::Live;
-use quorate_volume_host::helper::{Synced, Task};
+use quorate_volume_host::helper::{Request, Synced, Task, limit_dirty_pages};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdout};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,7 +30,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// Completes after a `syncfs` that begins after the first poll.
+    /// Completes after a sync that begins after the first poll.
     pub fn pass(&self) -> impl Future<Output = Result<()>> + Send + use<> {
         let requests = self.requests.clone();
         async move {
@@ -52,15 +53,51 @@ pub(super) struct Syncer {
     task: Task,
     helper: Option<(Child, BufReader<ChildStdout>)>,
     requests: mpsc::Receiver<oneshot::Sender<()>>,
+    device: Arc<Live>,
+    pace: Pace,
+    /// The limit that the kernel has been given.
+    limit: Option<u64>,
+    /// The file system's used bytes at the last sync.
+    used: u64,
 }
 
 impl Syncer {
     pub(super) fn new(binary: PathBuf, task: Task, device: Arc<Live>) -> (Syncer, Barrier) {
         let (sender, requests) = mpsc::channel(MAX_WAITING);
-        (Syncer { binary, task, helper: None, requests }, Barrier { requests: sender, device })
+        let barrier = Barrier { requests: sender, device: Arc::clone(&device) };
+        let pace = Pace::default();
+        (
+            Syncer { binary, task, helper: None, requests, device, pace, limit: None, used: 0 },
+            barrier,
+        )
     }
 
     pub(super) async fn sync(&mut self) -> Result<Synced> {
+        self.sync_by(Request::Commit).await
+    }
+
+    /// Syncs, and adjusts the limit on unflushed data to how long that has taken.
+    async fn sync_by(&mut self, request: Request) -> Result<Synced> {
+        let began = Instant::now();
+        let synced = self.ask(request).await?;
+        self.pace.on_synced(began.elapsed().as_micros() as u64, self.device.take_sample());
+        self.used = synced.usage().used;
+        if self.limit.replace(self.pace.limit()) != self.limit {
+            limit_dirty_pages(synced.device, self.pace.limit());
+        }
+        Ok(synced)
+    }
+
+    /// Returns whether a writer may be waiting for a sync. Nothing else tells when one reaches the limit.
+    async fn has_writer(&mut self) -> Result<bool> {
+        if self.pace.is_due(0) {
+            return Ok(true);
+        }
+        let used = self.ask(Request::Examine).await?.usage().used;
+        Ok(self.pace.is_due(used.abs_diff(self.used)))
+    }
+
+    async fn ask(&mut self, request: Request) -> Result<Synced> {
         for _ in 0..MAX_RESTARTS {
             if self.helper.is_none() {
                 let mut child = helper::spawn(&self.binary, &self.task)?;
@@ -71,7 +108,12 @@ impl Syncer {
             let id = child.id();
             let mut line = String::new();
             let exchange = async {
-                child.stdin.as_mut().expect("its input is a pipe").write_all(&[0]).await?;
+                child
+                    .stdin
+                    .as_mut()
+                    .expect("its input is a pipe")
+                    .write_all(&[request as u8])
+                    .await?;
                 output.read_line(&mut line).await
             };
             if helper::attend(id, exchange).await.is_ok()
@@ -86,7 +128,8 @@ impl Syncer {
 
     /// Runs until a sync fails. `latest` receives the result of each.
     pub(super) async fn serve(&mut self, latest: &watch::Sender<Option<Synced>>) -> VolumeError {
-        barrier::serve(&mut Serving { syncer: self, latest, due: Instant::now() }).await
+        let next = Ok(Request::Commit);
+        barrier::serve(&mut Serving { syncer: self, latest, due: Instant::now(), next }).await
     }
 
     /// Waits until the helper has exited, and so no longer uses the mount.
@@ -101,6 +144,8 @@ struct Serving<'a> {
     latest: &'a watch::Sender<Option<Synced>>,
     /// When the next regular sync begins.
     due: Instant,
+    /// What the next sync does, unless the file system has failed since the last.
+    next: Result<Request>,
 }
 
 impl FileSystem for Serving<'_> {
@@ -109,15 +154,27 @@ impl FileSystem for Serving<'_> {
 
     async fn take_replies(&mut self) -> Vec<Self::Reply> {
         let mut waiting = Vec::new();
-        // A timeout only means that no caller is waiting.
-        let _ =
-            timeout_at(self.due, self.syncer.requests.recv_many(&mut waiting, MAX_WAITING)).await;
+        self.next = loop {
+            let pause = Duration::from_micros(self.syncer.pace.pause_us());
+            let until = self.due.min(Instant::now() + pause);
+            let arrival = self.syncer.requests.recv_many(&mut waiting, MAX_WAITING);
+            if timeout_at(until, arrival).await.is_ok() {
+                break Ok(Request::Commit);
+            }
+            match self.syncer.has_writer().await {
+                Ok(false) if until < self.due => {}
+                // Nobody waits, so there is time to write everything to its place.
+                Ok(false) => break Ok(Request::WriteBack),
+                found => break found.map(|_| Request::Commit),
+            }
+        };
         waiting
     }
 
     async fn sync(&mut self) -> Result<()> {
+        let request = std::mem::replace(&mut self.next, Ok(Request::Commit))?;
         self.due = Instant::now() + INTERVAL;
-        self.latest.send_replace(Some(self.syncer.sync().await?));
+        self.latest.send_replace(Some(self.syncer.sync_by(request).await?));
         Ok(())
     }
 

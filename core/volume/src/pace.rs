@@ -1,0 +1,157 @@
+//! Limits a volume's unflushed data to what its replicas take in a moment.
+//!
+//! A reply waits for everything that has been written, by whomever. So whoever writes faster than the replicas
+//! follow must be slowed down before that data piles up. The kernel does so at the limit on dirty pages,
+//! and this module derives that limit from the measured syncs.
+
+/// How long a sync may take beyond a round trip to the replicas, in microseconds. A reply waits for up to two.
+const MOMENT_US: u64 = 50_000;
+/// Bounds of the limit, in bytes. The kernel counts dirty pages too coarsely for a lower one.
+const LIMIT_BYTES: (u64, u64) = (64 << 10, 16 << 20);
+/// Data counts as piling up from this fraction of the limit. A sync proves at most this multiple of its size.
+const HEADROOM: u64 = 4;
+/// Pause after a sync that has carried much, in microseconds. It doubles with each that has not.
+const SHORTEST_PAUSE_US: u64 = 2_000;
+/// The pause of a quiet volume, after which it is only examined, and not synced.
+const LONGEST_PAUSE_US: u64 = 64_000;
+
+/// What a device's flushes have done since the previous sample.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Sample {
+    /// The bytes that they have made durable.
+    pub bytes: u64,
+    /// The time from the first write of each until its end, in microseconds. Writes are sent ahead, so a
+    /// flush's own wait would overstate the link's rate.
+    pub span_us: u64,
+    /// The shortest wait of a flush for the replicas, in microseconds, if one has waited.
+    pub flush_us: Option<u64>,
+}
+
+/// The limit of one mount, and when it is synced next.
+#[derive(Clone, Debug)]
+pub struct Pace {
+    limit: u64,
+    /// What any flush costs, however little it carries.
+    round_trip_us: Option<u64>,
+    pause_us: u64,
+}
+
+impl Default for Pace {
+    /// Assumes the slowest link, until a sync shows a faster one.
+    fn default() -> Pace {
+        Pace { limit: LIMIT_BYTES.0, round_trip_us: None, pause_us: LONGEST_PAUSE_US }
+    }
+}
+
+impl Pace {
+    /// Returns how many bytes may be unflushed.
+    #[must_use]
+    pub fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    /// Returns how long to wait for replies before [`is_due`](Self::is_due) is asked, in microseconds.
+    #[must_use]
+    pub fn pause_us(&self) -> u64 {
+        self.pause_us
+    }
+
+    /// Returns whether to sync although no reply waits. A writer at the limit goes on only after a sync.
+    /// `allocated` is by how many bytes the file system's used space has changed since the last one.
+    #[must_use]
+    pub fn is_due(&self, allocated: u64) -> bool {
+        self.pause_us < LONGEST_PAUSE_US || allocated >= self.limit / HEADROOM
+    }
+
+    /// Records a sync that has taken `sync_us`.
+    pub fn on_synced(&mut self, sync_us: u64, sample: Sample) {
+        self.pause_us = match sample.bytes >= self.limit / HEADROOM {
+            true => SHORTEST_PAUSE_US,
+            false => LONGEST_PAUSE_US.min(2 * self.pause_us),
+        };
+        let Some(flush_us) = sample.flush_us else { return };
+
+        let known_us = self.round_trip_us.map_or(flush_us, |it| it.min(flush_us));
+        // What is still slow at the lowest limit is distance, as after a farther replica has joined.
+        let added_us = if self.limit == LIMIT_BYTES.0 { (flush_us - known_us) / 8 } else { 0 };
+        self.round_trip_us = Some(known_us + added_us);
+
+        let target_us = known_us + MOMENT_US;
+        let carried = |took_us: u64| sample.bytes.saturating_mul(target_us) / took_us.max(1);
+        let proven = carried(sample.span_us).min(sample.bytes.saturating_mul(HEADROOM));
+        let limit = match sync_us > target_us {
+            // A small sync that is slow says nothing about the link's rate.
+            true if sample.bytes < LIMIT_BYTES.0 => self.limit,
+            true => self.limit.min(carried(sync_us)),
+            // One fast sync may be a burst that the link allows only after a rest.
+            false => self.limit.midpoint(proven).max(self.limit),
+        };
+        self.limit = limit.clamp(LIMIT_BYTES.0, LIMIT_BYTES.1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Syncs `bytes` over a link with this round trip and rate in bytes a second. Returns the duration.
+    fn sync(pace: &mut Pace, bytes: u64, (round_trip_us, rate): (u64, u64)) -> u64 {
+        let sync_us = round_trip_us + bytes * 1_000_000 / rate;
+        pace.on_synced(sync_us, Sample { bytes, span_us: sync_us, flush_us: Some(sync_us) });
+        sync_us
+    }
+
+    /// Fills the limit `count` times. Returns the duration of the longest sync, and that of the last.
+    fn upload(pace: &mut Pace, count: usize, link: (u64, u64)) -> (u64, u64) {
+        (0..count).fold((0, 0), |(longest, _), _| {
+            let last = sync(pace, pace.limit(), link);
+            (longest.max(last), last)
+        })
+    }
+
+    #[test]
+    fn an_upload_fills_the_link_but_no_sync_takes_more_than_a_moment() {
+        for round_trip_us in [200, 5_000, 80_000] {
+            for rate in [1_500_000, 6_000_000, 100_000_000] {
+                let link = (round_trip_us, rate);
+                let mut pace = Pace::default();
+                let small_us = sync(&mut pace, 4_096, link);
+                let (longest, last) = upload(&mut pace, 200, link);
+                assert!(longest <= small_us + MOMENT_US, "{link:?}: {longest}");
+                assert!(last >= round_trip_us + MOMENT_US * 9 / 10, "{link:?}: {last}");
+            }
+        }
+    }
+
+    #[test]
+    fn one_slow_sync_corrects_the_limit_and_a_small_one_does_not() {
+        let mut pace = Pace::default();
+        upload(&mut pace, 20, (200, 1_000_000_000));
+        assert_eq!(pace.limit(), LIMIT_BYTES.1);
+        sync(&mut pace, 8_192, (3_000_000, 1_000_000_000));
+        assert_eq!(pace.limit(), LIMIT_BYTES.1);
+
+        let slow = (200, 3_000_000);
+        upload(&mut pace, 1, slow);
+        assert!(upload(&mut pace, 50, slow).0 < MOMENT_US + 1_000);
+    }
+
+    #[test]
+    fn a_farther_replica_does_not_keep_the_limit_at_its_lowest() {
+        let mut pace = Pace::default();
+        upload(&mut pace, 20, (200, 100_000_000));
+        upload(&mut pace, 300, (150_000, 100_000_000));
+        assert!(pace.limit() > LIMIT_BYTES.0);
+    }
+
+    #[test]
+    fn syncs_follow_each_other_only_while_data_piles_up() {
+        let mut pace = Pace::default();
+        assert!(!pace.is_due(4_096) && pace.is_due(pace.limit()));
+        upload(&mut pace, 1, (200, 3_000_000));
+        assert!(pace.is_due(0) && pace.pause_us() == SHORTEST_PAUSE_US);
+        (0..5).for_each(|_| pace.on_synced(10, Sample::default()));
+        assert!(!pace.is_due(0) && pace.pause_us() == LONGEST_PAUSE_US);
+    }
+}
