@@ -242,7 +242,7 @@ impl Syncs {
                     }
                     Some(files) => files.flush(commit),
                     None if matches!(commit.flush(), Some(Flush::Untracked { .. })) => {
-                        commit.go_on()
+                        commit.go_on();
                     }
                     None => commit.refuse(),
                 }

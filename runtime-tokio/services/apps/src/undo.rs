@@ -46,7 +46,7 @@ impl OpenParts {
         if let Operation::Attach(token) = operation {
             match Box::pin(undo::settle(&Registry::new(node.cluster()), self, app, token)).await? {
                 Some(Stage::Kept(why)) => {
-                    warn!(%app, %why, "the changes of a failed release command remain")
+                    warn!(%app, %why, "the changes of a failed release command remain");
                 }
                 Some(_) => info!(%app, "the changes of a failed release command are undone"),
                 None => {}

@@ -249,7 +249,7 @@ impl Walk<'_> {
                 return Ok(Selected::Whole);
             }
             Some(_) => {
-                Question::add(&mut self.questions, Topic::Database, "", describe_place(inside))
+                Question::add(&mut self.questions, Topic::Database, "", describe_place(inside));
             }
             None => {}
         }

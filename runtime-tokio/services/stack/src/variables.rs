@@ -42,8 +42,8 @@ impl<'a> Merge<'a> {
         given: &'a Options,
         stored: Option<&Templates>,
     ) -> Result<Merge<'a>, Error> {
-        let mut templates = Templates::default();
-        templates.variables = stored.map_or_default(|it| it.variables.clone());
+        let variables = stored.map_or_default(|it| it.variables.clone());
+        let templates = Templates { variables, ..Templates::default() };
         let mut this = Merge {
             files,
             compose,

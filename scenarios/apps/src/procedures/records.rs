@@ -127,7 +127,7 @@ fn check_own_data(rng: &mut Rng, world: &World) -> Result<(), String> {
         &has_replicas,
         &admitted.is_err(),
     )?;
-    let source = rng.one_in(2).then(|| node(rng.below(2)));
+    let source = rng.one_in(2).then(|| node(rng.any(&[0, 1])));
     let mut data = Data::new("/srv/data".into(), Kind::Machine, Storage::Replicated);
     data.copy = Some(FirstCopy { path: data.name.clone(), node: source.map(Id), deploy: 1 });
     let plan = Plan { data: [("host/srv/data".into(), data)].into(), ..Plan::default() };

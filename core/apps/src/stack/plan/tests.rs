@@ -28,7 +28,7 @@ fn stack(mounts: &[&str]) -> Stack {
             () if words.contains(&"local") => Storage::Local,
             () => Storage::Replicated,
         };
-        let place = Some(place).filter(|_| storage == Storage::Replicated);
+        let place = (storage == Storage::Replicated).then_some(place);
         let (service, target) = words[1].split_once(':').unwrap();
         let data = Data::new(words[0].into(), kind, storage);
         plan.mount(place.as_deref(), data, (service, target), !words.contains(&"ro"));

@@ -66,7 +66,7 @@ impl Project {
         for (target, source) in TARGETS.iter().zip(self.sources) {
             let Some(source) = source else { continue };
             let kind = if source.starts_with('/') { Kind::Machine } else { Kind::Volume };
-            let place = Some(place_of(source)).filter(|_| !self.is_excluded(source));
+            let place = (!self.is_excluded(source)).then(|| place_of(source));
             let storage = if place.is_some() { Storage::Replicated } else { Storage::Excluded };
             plan.mount(
                 place.as_deref(),
