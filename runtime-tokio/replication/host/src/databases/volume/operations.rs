@@ -118,6 +118,8 @@ impl OpenVolume {
         let current = self.query(|replica| replica.machine().replication().writes_under()).await?;
         let result = match (current.filter(|_| local::may_restore(token, current)), prepared) {
             (Some(token), Some(prepared)) => {
+                let folder = self.node_context.folder.join(self.spec.app.as_str());
+                quorate_programs::backend::kept::discard(&folder);
                 let replaced = self.replace(&prepared, Install::AsPrimary(token)).await;
                 replaced.map_err(|why| ReplaceError::Replica(why.to_string()))
             }
