@@ -214,7 +214,9 @@ fn a_ring_hands_over() {
 
 #[test]
 fn a_ring_loses_a_node() {
-    let mut stage = running(&app("shop", Mode::Ring, None), 2);
+    let mut shop = app("shop", Mode::Ring, None);
+    shop.definition.stop_within = Span(10_000);
+    let mut stage = running(&shop, 2);
     stage.say("B dies. A acquires its partition, and the registry's first reply is lost.");
     stage.host.loses_an_answer = true;
     stage.die(B);

@@ -276,7 +276,7 @@ async fn the_status_says_at_once_what_is_not_protected() {
     // A start has warnings of its own, which pass.
     let has_both = |it: &Json| {
         let warnings = it["warnings"].to_string();
-        warnings.contains("outside") && warnings.contains("state is written with O_SYNC")
+        warnings.contains("outside") && warnings.contains("state was refused writes with O_SYNC")
     };
     let status = node.until_shop("it warns of the link and of the writes", has_both).await;
     let kinds: Vec<_> =
