@@ -210,6 +210,9 @@ impl Definition {
         self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
             it.volume_image().and(Some("volume"))
         })?;
+        self.check_feature(view, unreachable, crate::volumes::FILE_REPLIES, |it| {
+            it.sync_replies.filter(|_| it.volume.is_empty()).and(Some("sync_replies"))
+        })?;
         self.check_feature(view, unreachable, crate::deploy::FEATURE, |it| {
             it.overlap.and(Some("overlap"))
         })?;

@@ -23,6 +23,9 @@ pub const MAX_VOLUMES: usize = 16;
 const SIZE_BYTES: (u64, u64) = (16_000_000, 16_000_000_000_000);
 /// The feature of a node that can decode `volume`.
 pub const FEATURE: &str = "volumes";
+/// The feature of a node whose replies wait for `files`, and which accepts `sync_replies` without a volume.
+#[doc(hidden)]
+pub const FILE_REPLIES: &str = "file-replies";
 /// The beginning of a feature that says why its node cannot mount a volume.
 pub const UNSUPPORTED: &str = "no-volumes: ";
 /// The beginning of the reason for a start that has failed before the program could print anything.

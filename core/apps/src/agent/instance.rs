@@ -36,6 +36,8 @@ mod stop;
 
 /// Time that a primary gets to take its lock again after its databases have changed, in milliseconds.
 const RETAKE_MS: u64 = 10_000;
+/// How seldom a node that fails its check passes the lock on, in milliseconds.
+const PASS_ON_EVERY_MS: u64 = 60_000;
 /// Time that the placer gets to drop a node from a pool after a rollback, in milliseconds.
 const PLACER_MS: u64 = 5_000;
 
@@ -100,6 +102,8 @@ pub(crate) struct Instance {
     pub(super) hooks: HookRunner,
     /// What would keep the program from starting on this node.
     pub(super) obstacles: Vec<String>,
+    /// When it has last passed the lock on because of those.
+    passed_on: Option<Time>,
     /// A file that the program has written into its artifact.
     pub(super) in_artifact: Option<String>,
 }
@@ -175,6 +179,7 @@ impl Instance {
             is_forced: false,
             hooks: HookRunner::default(),
             obstacles: Vec::new(),
+            passed_on: None,
             in_artifact: None,
         }
     }
@@ -271,6 +276,23 @@ impl Instance {
             }
             duty => duty,
         }
+    }
+
+    /// Returns whether a node that fails its check leaves a lock that it has won to one that passes. That one queues
+    /// again when a failure changes its rank, and so can miss its turn. If it does not take the lock now, it cannot.
+    fn passes_lock_on(&mut self, here: &InstanceContext<'_>) -> bool {
+        let InstanceContext { view, name, .. } = here;
+        let is_better =
+            |node| node != here.cx.me && view.is_up(node) && view.obstacles(name, node).is_empty();
+        let passes = !self.obstacles.is_empty()
+            && self.passed_on.is_none_or(|at| at.after_ms(PASS_ON_EVERY_MS) <= here.cx.now)
+            && view
+                .reports(name)
+                .any(|(node, it)| it.state == State::StandingBy && is_better(node));
+        if passes {
+            self.passed_on = Some(here.cx.now);
+        }
+        passes
     }
 
     fn run_hooks(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {
@@ -452,6 +474,7 @@ impl Instance {
             LockState::Holder { .. } if core::mem::take(&mut self.prerequisite_failed) => {
                 return self.leave(here);
             }
+            LockState::Holder { .. } if self.passes_lock_on(here) => return self.leave(here),
             LockState::Holder { token } => token,
             LockState::Aside => {
                 self.lock = LockState::Candidate { priority, queued: false };

@@ -117,7 +117,11 @@ impl<'a> Delivery<'a> {
         volume: &V,
     ) -> Result<Delivery<'a>, V::Error> {
         record.recover(|path| volume.describe(path))?;
+        // A volume that was exported and imported again has the copies without the record.
         record.number += 1;
+        while volume.describe(&format!("{REPLACED}/{}", record.number))?.is_some() {
+            record.number += 1;
+        }
         let returns_to = record.number_of(&version.id).filter(|_| !version.is_deploy);
         let mut this = Delivery {
             version,
@@ -242,7 +246,8 @@ impl<'a> Delivery<'a> {
             return Ok(());
         }
 
-        let displaced = last.displaced.as_ref().filter(|it| self.is_later(it.number));
+        let has_room = files.get(path).is_none_or(|it| !it.is_directory());
+        let displaced = last.displaced.as_ref().filter(|it| has_room && self.is_later(it.number));
         if displaced.is_none() && (files.contains_key(path) || places.contains(path)) {
             return Ok(());
         }
@@ -396,6 +401,8 @@ impl<'a> Delivery<'a> {
         }
 
         if found == DIRECTORY || next.entry.is_directory() {
+            // A directory that is set aside takes its entries along.
+            self.steps.retain(|(it, _)| is_own || !is_within(it, path));
             self.vacate(path, !is_own);
             next.displaced = None;
         } else if !is_own {

@@ -16,7 +16,7 @@ pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     let mut features = Vec::from(known.map(str::to_owned));
     features.extend([deploy::FEATURE, image::FEATURE, stack::FEATURE].map(str::to_owned));
     features.extend([COMMANDS, quorate_core::apps::ingress::FEATURE].map(str::to_owned));
-    features.push(stack::plan::FEATURE.to_owned());
+    features.extend([stack::plan::FEATURE, volumes::FILE_REPLIES].map(str::to_owned));
     features.push(quorate_core::apps::history::FEATURE.to_owned());
     features.push(quorate_core::apps::release::undo::FEATURE.to_owned());
     // A simulation must not depend on the machine that runs it.

@@ -201,7 +201,7 @@ fn is_plain(it: &Definition, is: u8) -> Result<(), String> {
     check_equal(
         "the default intervals and timeouts, in ms, must be as documented",
         times.map(|span| span.0),
-        [5_000, 2_000, 5_000, 60_000, 10_000],
+        [5_000, 2_000, 5_000, 60_000, 90_000],
     )?;
     check_equal(
         "the default size, failure threshold and readiness check must be as documented",

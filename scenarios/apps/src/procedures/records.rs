@@ -111,8 +111,11 @@ fn check_removal(world: &World) -> Result<(), String> {
 }
 
 fn check_own_data(rng: &mut Rng, world: &World) -> Result<(), String> {
-    let definition: Definition =
-        parse(json!({ "name": "shop", "run": ["/a"], "volume": { "data": { "path": "data" } } }));
+    let mut stack = Stack::new(secret_name(&parse(json!("shop")), 0));
+    stack.services.insert("web".into(), parse(json!({ "image": "shop:1" })));
+    let definition: Definition = parse(
+        json!({ "name": "shop", "stack": stack, "volume": { "stack": { "path": "/stack" } } }),
+    );
     let name = &definition.name;
     let has_replicas = rng.one_in(2);
     if has_replicas {
@@ -132,7 +135,7 @@ fn check_own_data(rng: &mut Rng, world: &World) -> Result<(), String> {
     data.copy = Some(FirstCopy { path: data.name.clone(), node: source.map(Id), deploy: 1 });
     let plan = Plan { data: [("host/srv/data".into(), data)].into(), ..Plan::default() };
     let mut definition = definition.clone();
-    definition.stack.get_or_insert_with(|| Stack::new(secret_name(name, 0))).plan = Some(plan);
+    definition.stack.as_mut().expect("it is a stack").plan = Some(plan);
     let kept: Result<(), Error<()>> =
         world.run(begin_near_files(&world.registry(0), &view, &definition, 1));
     require("a new stack is admitted", &Ok(()), &kept)?;

@@ -68,8 +68,15 @@ pub(super) fn check_services(rng: &mut Rng) -> Result<(), String> {
         &judge.at_start(&look(State::Running, 0)),
     )?;
     let crashing = look(State::Restarting, 100);
-    let verdict = if rng.one_in(2) { judge.at_start(&crashing) } else { judge.on_trial(&crashing) };
+    let is_starting = rng.one_in(2);
+    let verdict = if is_starting { judge.at_start(&crashing) } else { judge.on_trial(&crashing) };
     let counts = if is_deploy { !earlier.contains(broken) } else { broken == "web" };
     let promise = "a deploy fails with any service that it has replaced, and a failover only with the web service";
-    require(promise, &counts, &matches!(verdict, Verdict::Broken(_)))
+    require(promise, &counts, &(verdict != Verdict::Working))?;
+    let is_final = counts && (is_deploy || !is_starting);
+    require(
+        "after a failover, the others may still recover",
+        &is_final,
+        &matches!(verdict, Verdict::Broken(_)),
+    )
 }

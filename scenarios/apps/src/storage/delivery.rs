@@ -287,7 +287,7 @@ impl World {
             let is_kept = self.project.kept.iter().any(|it| is_within(&path, it));
             let has_it = self.volume.files.get(&path) == Some(contents);
             let holds = has_it || is_kept || self.volume.files.iter().any(is_claimed);
-            ensure(holds, "a deploy brings its files", &path, &format!("{self:?}"))?;
+            ensure(holds, "a deploy brings its files", &path, &self.describe())?;
         }
         Ok(())
     }
@@ -318,13 +318,19 @@ impl World {
         self.volume.record = Record::of_version(&version.id, files.collect());
     }
 
+    fn describe(&self) -> String {
+        let latest: Vec<&Project> =
+            self.versions.iter().rev().take(3).map(|it| &it.project).collect();
+        format!("{:?}, with the versions {latest:?}, the latest first", self.volume.files)
+    }
+
     fn check_view(&mut self, project: &Project) -> Result<(), String> {
         for (path, contents) in self.written.clone() {
             let found =
                 self.locate(project, &path).and_then(|(files, key)| files.get(&key)).cloned();
             if found != Some(contents) {
                 let promise = "no byte that a service has written leaves its view without an answer that names it";
-                return ensure(false, promise, &path, &format!("{self:?}"));
+                return ensure(false, promise, &path, &self.describe());
             }
         }
         Ok(())

@@ -314,8 +314,7 @@ impl Review<'_> {
                 Some((_, it)) if data.kind == Kind::Machine && !data.is_replicated() => {
                     it.kind == Kind::Machine && is_within(&data.name, &it.name)
                 }
-                Some(_) => false,
-                None => !data.is_replicated(),
+                _ => false,
             };
             if !has_data && !self.is_given_up(mount) {
                 self.ask(Topic::Displaced, "", mount);

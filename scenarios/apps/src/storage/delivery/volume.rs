@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::stack::delivery::{DIRECTORY, Entry, Record, Volume};
-use quorate_core::apps::stack::path::{below, is_within};
+use quorate_core::apps::stack::delivery::{DIRECTORY, Entry, REPLACED, Record, Volume};
+use quorate_core::apps::stack::path::{ancestors, below, is_within};
 
 use crate::storage::crash::{Crash, Lifetime};
 
@@ -28,6 +28,11 @@ impl Disk {
 
     pub(super) fn put(&mut self, path: &str, files: Files) {
         self.files.extend(files.into_iter().map(|(rest, it)| (format!("{path}{rest}"), it)));
+    }
+
+    fn create_parents(&mut self, copy: &str) {
+        let parents = ancestors(copy).filter(|_| copy.starts_with(REPLACED));
+        self.files.extend(parents.map(|it| (it.to_owned(), DIRECTORY.to_owned())));
     }
 
     fn check_replaceable(&self, path: &str) {
@@ -64,6 +69,7 @@ impl Volume for Disk {
     fn rename(&mut self, from: &str, to: &str) -> Result<(), Crash> {
         self.lifetime.step()?;
         self.check_replaceable(to);
+        self.create_parents(to);
         let files = self.take(from);
         self.put(to, files);
         Ok(())
@@ -71,6 +77,7 @@ impl Volume for Disk {
 
     fn link(&mut self, from: &str, to: &str) -> Result<(), Crash> {
         self.lifetime.step()?;
+        self.create_parents(to);
         assert!(self.files.insert(to.into(), self.files[from].clone()).is_none(), "{to} is new");
         Ok(())
     }
