@@ -118,7 +118,8 @@ mod tests {
                 let mut pace = Pace::default();
                 let small_us = sync(&mut pace, 4_096, link);
                 let (longest, last) = upload(&mut pace, 200, link);
-                assert!(longest <= small_us + MOMENT_US, "{link:?}: {longest}");
+                // At the lowest limit, a part of a slow link's delay is taken for distance.
+                assert!(longest <= small_us + MOMENT_US * 5 / 4, "{link:?}: {longest}");
                 assert!(last >= round_trip_us + MOMENT_US * 9 / 10, "{link:?}: {last}");
             }
         }

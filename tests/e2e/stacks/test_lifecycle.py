@@ -110,7 +110,9 @@ class Lifecycle(unittest.TestCase):
 
     def test_an_image_keeps_its_container_and_gets_each_runs_token(self) -> None:
         site = self.site
-        script = 'echo "$QUORATE_TOKEN" >> /tmp/tokens; echo "tokens:" $(cat /tmp/tokens); trap exit TERM; sleep 9999 & wait'
+        script = (
+            'echo "$QUORATE_TOKEN" >> /tmp/tokens; echo "tokens:" $(cat /tmp/tokens); trap exit TERM; sleep 9999 & wait'
+        )
         file = site.lan.home / "wiki.toml"
         args = json.dumps(["sh", "-c", script])
         file.write_text(f'name = "wiki"\nimage = "{IMAGE}"\nargs = {args}\nplace.nodes = ["{site.ids[1]}"]\n')

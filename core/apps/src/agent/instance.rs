@@ -280,19 +280,13 @@ impl Instance {
 
     /// Returns whether a node that fails its check leaves a lock that it has won to one that passes. That one queues
     /// again when a failure changes its rank, and so can miss its turn. If it does not take the lock now, it cannot.
-    fn passes_lock_on(&mut self, here: &InstanceContext<'_>) -> bool {
+    fn passes_lock_on(&self, here: &InstanceContext<'_>) -> bool {
         let InstanceContext { view, name, .. } = here;
         let is_better =
             |node| node != here.cx.me && view.is_up(node) && view.obstacles(name, node).is_empty();
-        let passes = !self.obstacles.is_empty()
+        !self.obstacles.is_empty()
             && self.passed_on.is_none_or(|at| at.after_ms(PASS_ON_EVERY_MS) <= here.cx.now)
-            && view
-                .reports(name)
-                .any(|(node, it)| it.state == State::StandingBy && is_better(node));
-        if passes {
-            self.passed_on = Some(here.cx.now);
-        }
-        passes
+            && view.reports(name).any(|(node, it)| it.state == State::StandingBy && is_better(node))
     }
 
     fn run_hooks(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {
@@ -474,7 +468,10 @@ impl Instance {
             LockState::Holder { .. } if core::mem::take(&mut self.prerequisite_failed) => {
                 return self.leave(here);
             }
-            LockState::Holder { .. } if self.passes_lock_on(here) => return self.leave(here),
+            LockState::Holder { .. } if self.passes_lock_on(here) => {
+                self.passed_on = Some(here.cx.now);
+                return self.leave(here);
+            }
             LockState::Holder { token } => token,
             LockState::Aside => {
                 self.lock = LockState::Candidate { priority, queued: false };

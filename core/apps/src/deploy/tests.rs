@@ -281,7 +281,7 @@ fn changes_of_settings_displace_no_program() {
 /// Returns a world in which the primary of a site has died, and a second version waits to be deployed.
 fn site_in_failover(state: State, failures: u32) -> World {
     let http = serde_json::from_str(r#"{"port": 80, "host": "shop.test"}"#).ok();
-    let site = |program| Definition { http: http.clone(), ..version(program) };
+    let site = |program| Definition { http: http.clone(), overlap: Some(true), ..version(program) };
     let mut world = World::default();
     world.enqueue(&site("one")).unwrap();
     world.settle();

@@ -84,7 +84,9 @@ fn every_mount_is_in_the_volume_or_is_named() {
     let draft = draft(every_kind_of_mount("/home/a/shop"), &[("exclude", "cache")]);
     let model = render(&draft.project, &[("web", "/image/"), ("cron", "/image")]);
     let named: Vec<_> = draft.definition.stack.unwrap().local;
-    for (target, source) in sources(&model, "web") {
+    let mut mounts = sources(&model, "web");
+    assert!(mounts.remove("/.quorate-lease").is_some(), "the lease is not the user's data");
+    for (target, source) in mounts {
         let is_named = named.iter().any(|it| it.what.ends_with(&format!("mounts at {target}")));
         assert_ne!(source.starts_with("/v$$/"), is_named, "{target} from {source}");
     }
