@@ -124,7 +124,7 @@ class Project:
         ports = {port.get("published") for service in self.services.values() for port in service.get("ports", [])}
         containers = {service.get("container_name") for service in self.services.values()}
         networks = {network["name"] for network in self.model.get("networks", {}).values()}
-        return {self.app} | ((ports | containers | networks) - {None, "80", "443"})
+        return {self.app} | {it for it in ports | containers | networks if it and it not in ("80", "443")}
 
 
 class Site(StackSite):

@@ -174,7 +174,7 @@ class Lifecycle(unittest.TestCase):
             "tunnel": service(container_name="exit", command=shell(f"trap exit TERM; {crashes}")),
             "fetch": service(network_mode="container:exit"),
         }
-        checks = {"x-quorate": {"host": "shop.test", "ready": "/", "check": {"every": "1s"}}}
+        checks: dict[str, Any] = {"x-quorate": {"host": "shop.test", "ready": "/", "check": {"every": "1s"}}}
         primary = self.deploy(self.project(services, **checks))
         web = site.containers(primary, "wiki")["web"]["Id"]
         site.ask_engine(primary, "POST", f"/containers/{web}/stop")
