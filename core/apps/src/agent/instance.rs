@@ -279,14 +279,15 @@ impl Instance {
     }
 
     /// Returns whether a node that fails its check leaves a lock that it has won to one that passes. That one queues
-    /// again when a failure changes its rank, and so can miss its turn. If it does not take the lock now, it cannot.
+    /// again when a failure changes its rank, and meanwhile has neither a turn nor a report. If it does not take the
+    /// lock now, it cannot.
     fn passes_lock_on(&self, here: &InstanceContext<'_>) -> bool {
         let InstanceContext { view, name, .. } = here;
         let is_better =
             |node| node != here.cx.me && view.is_up(node) && view.obstacles(name, node).is_empty();
         !self.obstacles.is_empty()
             && self.passed_on.is_none_or(|at| at.after_ms(PASS_ON_EVERY_MS) <= here.cx.now)
-            && view.reports(name).any(|(node, it)| it.state == State::StandingBy && is_better(node))
+            && view.table(name).iter().any(|it| is_better(it.0))
     }
 
     fn run_hooks(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {

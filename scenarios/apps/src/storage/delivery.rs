@@ -175,7 +175,7 @@ impl World {
             {
                 self.volume.lifetime.step()?;
                 copy.node.inspect(|it| {
-                    assert_eq!(it.0, NODES[self.primary], "it starts near its files")
+                    assert_eq!(it.0, NODES[self.primary], "it starts near its files");
                 });
                 copy.node.inspect(|_| mark("copied"));
                 self.copy(&copy.path);
@@ -226,7 +226,7 @@ impl World {
                 rounds < MAX_ROUNDS,
                 "an answer settles its question",
                 "a deploy",
-                &Question::refusal(&questions),
+                Question::refusal(&questions),
             )?;
             questions
                 .iter()
@@ -287,7 +287,7 @@ impl World {
             let is_kept = self.project.kept.iter().any(|it| is_within(&path, it));
             let has_it = self.volume.files.get(&path) == Some(contents);
             let holds = has_it || is_kept || self.volume.files.iter().any(is_claimed);
-            ensure(holds, "a deploy brings its files", &path, &self.describe())?;
+            ensure(holds, "a deploy brings its files", &path, self.describe())?;
         }
         Ok(())
     }
@@ -330,7 +330,7 @@ impl World {
                 self.locate(project, &path).and_then(|(files, key)| files.get(&key)).cloned();
             if found != Some(contents) {
                 let promise = "no byte that a service has written leaves its view without an answer that names it";
-                return ensure(false, promise, &path, &self.describe());
+                return ensure(false, promise, &path, self.describe());
             }
         }
         Ok(())

@@ -108,6 +108,10 @@ fn examine(root: &Path, directory: &File) -> Result<rustix::fs::StatVfs> {
 
 /// A sync fails as soon as the kernel finds an inconsistency, and the node then ends the device. The mark that
 /// makes the next mount repair it is written a little later. This returns at once if the device has failed.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the helper has no runtime, and the kernel sends no event"
+)]
 fn await_error_mark(device: &File) {
     let deadline = Instant::now() + MARK_TIMEOUT;
     let mut first = [0; BLOCK_BYTES];

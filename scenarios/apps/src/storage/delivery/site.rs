@@ -22,7 +22,7 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
             holds,
             "nothing becomes the site by itself",
             "a question",
-            &format!("{next:?} of {offers:?}"),
+            format!("{next:?} of {offers:?}"),
         )?;
         site = Some(next);
     }
