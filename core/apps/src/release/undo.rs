@@ -67,7 +67,7 @@ pub enum Obstacle {
     OlderNode,
     /// The application has run in another zone.
     OtherZone,
-    /// The node that has taken over lacks the exact state.
+    /// The new primary has no restore point for the state before the release.
     NoPoint,
     /// The restore point cannot be read, for this reason.
     Unreadable(String),

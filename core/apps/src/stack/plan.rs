@@ -139,7 +139,7 @@ pub struct Port {
     pub target: u16,
 }
 
-/// What stands for a variable in the Compose files.
+/// How a variable in the Compose files is substituted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(rename = "StackVariable"))]

@@ -2,7 +2,7 @@
 //!
 //! A container's variables and mounts are fixed at its creation, but a few belong to one run, such as its
 //! fencing token. Its [wrapper](super::wrapper) reads those from this file, and executes the command only
-//! while the proxy has locked it. So nobody else can start the container, even after a power cut.
+//! while the proxy holds the file's lock. This prevents any other start of the container, even after a power cut.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};

@@ -107,7 +107,7 @@ impl Commit {
     /// Makes the call fail with `EIO`, like a disk failure.
     pub fn refuse(self) {}
 
-    /// Makes the call fail with `EOPNOTSUPP`, as on a file system that lacks the feature.
+    /// Makes the call fail with `EOPNOTSUPP`, as on a file system that does not support it.
     #[doc(hidden)]
     pub fn refuse_as_unsupported(self) {
         let take = |held: &Arc<Mutex<Option<Held>>>| {

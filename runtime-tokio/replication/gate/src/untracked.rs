@@ -1,4 +1,4 @@
-//! Describes the blocked calls after which a file would have data that a copy of its directory lacks.
+//! Describes intercepted system calls that would write file data which directory replication cannot capture.
 //! The host knows whether that file is replicated.
 
 use std::ffi::{CStr, OsStr};

@@ -50,8 +50,8 @@ impl Checkout {
         fingerprint(self.directory.as_os_str().as_bytes())
     }
 
-    /// Returns what its other clones have in common with it. A shallow one lacks the first commit, and the
-    /// original has no origin.
+    /// Returns the IDs that identify the repository across clones. There are several, because a shallow
+    /// clone has no root commit, and the original repository has no `origin` remote.
     #[must_use]
     pub fn repository_ids(&self) -> Vec<String> {
         let ask = |words: &[&str]| line(&self.directory, words).filter(|_| self.is_repository());

@@ -25,7 +25,7 @@ const PERSONAL: [&str; 2] = ["HOME", "USER"];
 pub(crate) struct Merge<'a> {
     files: &'a Files,
     compose: &'a Compose,
-    /// The command's options, which may say whose values count.
+    /// The command's options, which can choose between local and stored values.
     given: &'a Options,
     pub(crate) templates: Templates,
     /// The variables that the files use, and that have no value.

@@ -20,7 +20,7 @@ pub struct Question {
     pub topic: Topic,
     /// The volumes, paths, services or variables.
     pub subjects: Vec<String>,
-    /// What its topic says.
+    /// Further information, whose meaning depends on the topic.
     pub detail: String,
 }
 

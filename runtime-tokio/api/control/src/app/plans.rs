@@ -163,7 +163,7 @@ impl Apps<'_> {
         Ok(Some(stack))
     }
 
-    /// Pins the images, and lists the data. Only an image tells whether its service has any.
+    /// Pins the images, and lists the data. Images come first because they can declare volumes.
     async fn plan_data(
         &self,
         view: &View,

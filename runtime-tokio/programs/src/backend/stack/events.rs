@@ -1,5 +1,5 @@
-//! Follows the engine's events about a stack. Only they tell a container that was stopped from one that has
-//! exited by itself.
+//! Follows the engine's events about a stack. They are the only way to distinguish a container that was
+//! stopped from one that exited by itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Signals {
     }
 }
 
-/// Marks `news` as changed for each of the engine's events, and when it goes away.
+/// Records the engine's events in `news`, and resets it when the connection to the engine is lost.
 pub(super) async fn follow(stack: Stack, news: watch::Sender<Signals>) {
     let path = format!("/events?{}", with_label(STACK_LABEL, &stack.name));
     loop {
