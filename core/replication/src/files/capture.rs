@@ -15,7 +15,7 @@ use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::{Contents, Entry, MAX_ENTRIES, Path, Tree, below, join, split};
 
-/// Maximum number of rounds, so that a file that never rests cannot block commits forever.
+/// Maximum number of rounds that follow each other at once.
 const MAX_ROUNDS: usize = 32;
 /// Maximum number of changed paths. Beyond it, everything is scanned instead.
 const MAX_CHANGED: usize = 100_000;
@@ -60,6 +60,11 @@ pub trait Directories<E = String> {
     /// Starts watching a directory, and then returns the names in it. Returns `None` if it may not
     /// be read.
     fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, E>;
+    /// Pauses before a further round of a capture that has not settled. Returns false to end it instead, so
+    /// that a file that never rests cannot block commits forever.
+    fn pause(&mut self) -> Result<bool, E> {
+        Ok(false)
+    }
 }
 
 /// The directories have more than [`MAX_ENTRIES`] entries.
@@ -171,7 +176,14 @@ impl Tracker {
             return Ok(capture);
         }
         bug!(fsync_skips_large_open_files => flushed.clear());
-        for _ in 0..MAX_ROUNDS {
+        for number in 0.. {
+            if number >= MAX_ROUNDS {
+                if !source.pause()? {
+                    break;
+                }
+                // What has changed before a round is read in it, and is no conflict.
+                self.poll(source)?;
+            }
             let is_due = |path: &Path, change: &mut Change| {
                 let is_wanted =
                     |it: &Entry| it.stamp.length < LARGE_BYTES || flushed.contains(&it.stamp.file);

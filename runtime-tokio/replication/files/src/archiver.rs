@@ -37,6 +37,9 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval between attempts at a last capture that settles.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long commits wait for directories that keep changing, before the program is stopped.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Maximum number of steps that follow at once when one has found damage.
 const SURVEY_STEPS: usize = 256;
 /// Maximum number of further damaged files that are named.
@@ -253,6 +256,8 @@ impl Archiver {
         is_atomic: bool,
         progress: Progress<'_>,
     ) -> Result<(), Error> {
+        let refuses = self.local.is_strict && !self.is_stopping;
+        self.local.settle_by = refuses.then(|| Instant::now() + SETTLE_TIMEOUT);
         let mut source = Source {
             local: &mut self.local,
             archive: Some(&mut self.archive),
@@ -260,13 +265,13 @@ impl Archiver {
             progress,
         };
         let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
-        if self.local.is_strict && !self.is_stopping {
+        capture.unsettled.iter().for_each(|it| self.local.warnings.add(it, Warning::Unsettled));
+        if refuses {
             self.local.check_captured(&self.tree)?;
         }
         self.local.flushed.clear();
         self.search.1 |= !capture.entries.is_empty();
         self.is_settled = capture.unsettled.is_none();
-        capture.unsettled.iter().for_each(|it| self.local.warnings.add(it, Warning::Unsettled));
         if !self.local.is_live {
             self.note_missing(&capture.entries);
         }

@@ -24,7 +24,8 @@ pub enum Attempt<'a> {
 }
 
 /// What a capture may not find. The last three cannot be saved by any later capture either.
-const FATAL: [Warning; 6] = [
+const FATAL: [Warning; 7] = [
+    Warning::Unsettled,
     Warning::UnsafeDatabase,
     Warning::ExcludedWal,
     Warning::WriteThrough,
@@ -86,7 +87,7 @@ impl Local {
 
     /// Fails if the archive lacks something after the last capture of a program that has exited.
     pub(crate) fn check_saved(&self) -> Result<(), Error> {
-        self.check(if self.is_strict { &FATAL[3..] } else { &[Warning::Unreadable] })
+        self.check(if self.is_strict { &FATAL[4..] } else { &[Warning::Unreadable] })
     }
 
     fn check(&self, kinds: &[Warning]) -> Result<(), Error> {

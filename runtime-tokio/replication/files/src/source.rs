@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{self, Component, PathBuf};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::libc::{EACCES, EBADMSG, EINVAL, EIO, ELOOP, ENOENT, ENOTDIR, ENXIO};
 use nix::unistd::geteuid;
@@ -30,6 +30,8 @@ use crate::{attributes, logs, writers};
 const MAX_GATED: usize = 100_000;
 /// The resolution of the coarsest timestamps, in nanoseconds.
 const TIMESTAMP_NS: i64 = 2_000_000_000;
+/// Interval between the rounds of a capture that does not settle.
+const ROUND_PAUSE: Duration = Duration::from_millis(5);
 const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// The replicated directories on this node.
@@ -43,6 +45,8 @@ pub(crate) struct Local {
     pub(crate) warnings: Warnings,
     /// Whether what cannot be replicated is refused, and not only reported.
     pub(crate) is_strict: bool,
+    /// How long the current capture waits for the directories to rest, if it must show one instant.
+    pub(crate) settle_by: Option<Instant>,
     /// Why a call of the program has failed, until the host has taken that.
     pub(crate) refused: Option<Error>,
     /// The files whose fsync waits for the current capture, by device and inode number.
@@ -83,6 +87,7 @@ impl Local {
             watcher: None,
             warnings,
             is_strict: false,
+            settle_by: None,
             refused: None,
             flushed: BTreeSet::new(),
             doubtful: BTreeSet::new(),
@@ -482,6 +487,17 @@ impl Source<'_> {
 }
 
 impl Directories<Error> for Source<'_> {
+    fn pause(&mut self) -> Result<bool, Error> {
+        if self.local.settle_by.is_none_or(|deadline| Instant::now() >= deadline) {
+            return Ok(false);
+        }
+        (self.progress)("waiting for a pause in the changes of", 0)
+            .map_err(Error::Cancelled)
+            .inspect_err(|_| self.local.was_interrupted = true)?;
+        std::thread::park_timeout(ROUND_PAUSE);
+        Ok(true)
+    }
+
     fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, Error> {
         let local = &mut *self.local;
         local.last_parent = None;

@@ -66,7 +66,7 @@ impl fmt::Display for Warning {
                 );
             }
             Warning::Unsettled => {
-                "keeps changing, so a failover may mix older and newer files: move it out of `files`"
+                "keeps changing, so `files` cannot read the directory at one instant: use a `volume`, or `exclude` it"
             }
             Warning::Unreadable => "is not replicated, because the node's user may not read it: change its mode, or `exclude` it",
             Warning::Leaves => {

@@ -170,6 +170,11 @@ impl FileSystem {
 }
 
 impl Directories for FileSystem {
+    fn pause(&mut self) -> Result<bool, String> {
+        self.interleave();
+        Ok(!self.rng.one_in(4))
+    }
+
     fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, String> {
         self.interleave();
         Ok(Some(std::mem::take(&mut self.queue)).filter(|queue| queue.len() <= MAX_QUEUED))
