@@ -6,7 +6,7 @@ use crate::definition::Definition;
 use crate::record::View;
 use crate::words::Wrong;
 
-/// The beginning of a feature that says why its node cannot have a commit gate.
+/// The prefix of a node feature whose remainder is the reason why that node has no commit gate.
 pub const UNSUPPORTED: &str = "no-commit-gate: ";
 
 impl View {

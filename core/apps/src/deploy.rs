@@ -192,6 +192,15 @@ pub fn retained<'a>(view: &'a View, name: &Name) -> Vec<&'a Definition> {
     [&app.definition].into_iter().chain(previous).chain(deployed).collect()
 }
 
+/// Returns the version of a removed stack that describes its data, until another version has worked. A removal
+/// keeps the data, so the next deploy must be compared with its plan, and needs its variables.
+#[must_use]
+pub fn removed_version<'a>(view: &'a View, name: &Name) -> Option<&'a Definition> {
+    let removed = view.deployments().removed.get(name)?;
+    view.synced(name, removed.volume_image()?)?;
+    (view.app(name).is_none() || awaits_first_version(view, name)).then_some(removed)
+}
+
 /// Returns whether an application is stopped only because no deploy has brought a working version yet.
 #[must_use]
 pub fn awaits_first_version(view: &View, name: &Name) -> bool {

@@ -48,6 +48,8 @@ pub mod confinement;
 pub mod container_user;
 pub mod copies;
 #[doc(hidden)]
+pub mod data_change;
+#[doc(hidden)]
 pub mod data_paths;
 pub mod definition;
 pub mod deploy;

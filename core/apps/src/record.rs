@@ -185,7 +185,7 @@ pub struct Synced {
     pub primary: Id,
     /// The in-sync replicas, including the primary.
     pub members: BTreeSet<Id>,
-    /// The most replicas that a commit needs, whatever the definition says. See [`copies`](crate::copies).
+    /// The maximum number of replicas that a commit needs. It overrides the definition. See [`copies`](crate::copies).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_copies: Option<u32>,
 }

@@ -14,6 +14,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::definition::Definition;
+use crate::record::View;
 use crate::secret_name::SecretName;
 use crate::words::{Name, Wrong};
 
@@ -34,6 +36,9 @@ pub const FEATURE: &str = "stacks";
 pub const VOLUME: &str = "stack";
 /// The name under which Compose's own output is kept, beside that of the jobs.
 pub const OUTPUT_NAME: &str = "compose";
+/// The option with the IDs of the directories and repositories from which a stack was deployed.
+#[doc(hidden)]
+pub const DIRECTORIES: &str = "directories";
 /// Maximum number of services in a stack.
 pub const MAX_SERVICES: usize = 128;
 /// Maximum number of ports that a stack publishes.
@@ -118,6 +123,23 @@ impl Local {
 pub fn secret_name(app: &Name, version: u32) -> SecretName {
     let name = format!("{}{version:0SECRET_DIGITS$X}", secret_prefix(app));
     name.parse().expect("an application's name is short, and has letters, digits and hyphens")
+}
+
+/// Returns the stack that was deployed from the same files as the new stack `next`. Compose names a project after
+/// its directory, so a clone with another name would otherwise start an empty twin.
+#[doc(hidden)]
+#[must_use]
+pub fn same_project<'a>(view: &'a View, next: &Definition) -> Option<&'a Name> {
+    let own = next.stack.as_ref().filter(|_| view.app(&next.name).is_none())?;
+    let directories = own.options.get(DIRECTORIES)?;
+    let is_same = |other: &Stack| {
+        let mut known = other.options.get(DIRECTORIES).into_iter().flatten();
+        let plans = own.plan.as_ref().zip(other.plan.as_ref());
+        known.any(|it| directories.contains(it)) && plans.is_some_and(|(a, b)| a.files == b.files)
+    };
+    view.apps()
+        .find(|(_, it)| it.definition.stack.as_ref().is_some_and(is_same))
+        .map(|(name, _)| name)
 }
 
 /// Returns whether `secret` is a name that [`secret_name`] returns for `app`.

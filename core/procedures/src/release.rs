@@ -189,7 +189,7 @@ impl<'a, C: Connection> Release<'a, C> {
         let is_undoable = self.has_data() && obstacle.is_none();
         if is_undoable {
             program.isolate().await?;
-            // With `max_lag`, the standbys' points could otherwise lack commits.
+            // With `max_lag`, the standbys' points could otherwise miss commits.
             program.replicate().await?;
         }
         // The time that is recorded next must find this state in the history.

@@ -29,7 +29,7 @@ pub trait Parts {
     fn names(&self) -> Vec<Name>;
     /// Adds the current state of each to this node's history, once that has every acknowledged commit.
     async fn record_restore_point(&self) -> Result<(), Self::Error>;
-    /// Prepares the state at a time, or says why that is not possible.
+    /// Prepares the state at a time, or returns the reason why it cannot.
     async fn stage(&self, part: &Name, at_ms: u64) -> Result<Self::Staged, String>;
     /// Puts it in place, as the primary under the fencing `token`.
     async fn swap(&self, staged: Self::Staged, token: u64) -> Result<(), Self::Error>;

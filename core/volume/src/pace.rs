@@ -57,7 +57,7 @@ impl Pace {
         self.pause_us
     }
 
-    /// Returns whether to sync although no reply waits. A writer at the limit goes on only after a sync.
+    /// Returns whether to sync although no reply waits. A writer at the limit continues only after a sync.
     /// `allocated` is by how many bytes the file system's used space has changed since the last one.
     #[must_use]
     pub fn is_due(&self, allocated: u64) -> bool {
@@ -73,7 +73,7 @@ impl Pace {
         let Some(flush_us) = sample.flush_us else { return };
 
         let known_us = self.round_trip_us.map_or(flush_us, |it| it.min(flush_us));
-        // What is still slow at the lowest limit is distance, as after a farther replica has joined.
+        // A sync that is still slow at the lowest limit measures latency, as after a farther replica has joined.
         let added_us = if self.limit == LIMIT_BYTES.0 { (flush_us - known_us) / 8 } else { 0 };
         self.round_trip_us = Some(known_us + added_us);
 
@@ -81,7 +81,7 @@ impl Pace {
         let carried = |took_us: u64| sample.bytes.saturating_mul(target_us) / took_us.max(1);
         let proven = carried(sample.span_us).min(sample.bytes.saturating_mul(HEADROOM));
         let limit = match sync_us > target_us {
-            // A small sync that is slow says nothing about the link's rate.
+            // A small, slow sync does not measure the link's rate.
             true if sample.bytes < LIMIT_BYTES.0 => self.limit,
             true => self.limit.min(carried(sync_us)),
             // One fast sync may be a burst that the link allows only after a rest.

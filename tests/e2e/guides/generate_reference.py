@@ -65,7 +65,8 @@ class Binary:
         self.environment = {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "100"}
 
     def output(self, *arguments: str) -> str:
-        return subprocess.check_output([self.path, *arguments], env=self.environment, text=True)
+        # The help has the name under which it was started.
+        return subprocess.check_output(["quorate", *arguments], executable=self.path, env=self.environment, text=True)
 
     def serve(self, *routes: str) -> list[str]:
         """Starts a node on free loopback ports, and returns its responses."""

@@ -81,7 +81,34 @@ class Copies(Case):
         self.assertEqual(nodes[0].run(*sql("SELECT item FROM stock")).split(), ["rope"])
 
 
+class ChangedData(Case):
+    def test_a_definition_that_drops_its_data_needs_an_answer(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        self.apply(node, self.program(), DATABASE, 'files = ["uploads"]')
+        self.await_ready(node)
+        definition = self.directory / "shop.toml"
+        definition.write_text(definition.read_text().replace("uploads", "upload"))
+
+        for command in (["app", "apply"], ["deploy"], ["deploy", "--without", "main.db"]):
+            refusal = node.attempt(*command, definition)
+            self.assertEqual(refusal.returncode, 4)
+            self.assertIn(b"--without uploads", refusal.stdout + refusal.stderr)
+        self.assertEqual(words(self.events), ["start"])
+
+        node.run("deploy", "--without", "uploads", definition)
+        self.assertEqual(words(self.events), ["start", "start"])
+
+
 class Files(Case):
+    def test_an_fsync_returns_beside_a_file_that_is_always_being_replaced(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        churn = "while :; do echo beat > next; mv next beat; done"
+        saves = "for n in $(seq 20); do echo $n > order; sync order; done"
+        script = f"cd $QUORATE_FILES_1; {churn} & {saves}; echo saved >> {self.events}; wait"
+        self.apply(node, f"run = {shell(script)}", 'files = ["data"]')
+        self.assertEqual(self.await_event("saved"), ["saved"])
+        self.assertNotIn("keeps changing", str(status(node)))
+
     def test_a_use_that_files_cannot_replicate_fails(self) -> None:
         (node,) = self.cluster("a", "--apps")
         run = json.dumps([sys.executable, "-c", USES, str(self.events)])

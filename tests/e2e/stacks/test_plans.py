@@ -5,9 +5,11 @@ QUORATE=BINARY [QUORATE_PREVIOUS=BINARY] [ENGINE=podman] PYTHONPATH=tests/harnes
 
 import json
 import os
+import shutil
 import unittest
 from collections.abc import Mapping
 from pathlib import Path
+from unittest.mock import patch
 
 from quorate_harness import run, until
 from stack_site import StackSite, lan, prepare, request, write_busybox_image
@@ -90,6 +92,57 @@ class Plans(unittest.TestCase):
         self.assertEqual(self.sh("echo /pages/* /new/*", other), "/pages/first /pages/public /pages/second /new/third")
         seen = self.site.must(other, "app", "exec", "wiki", "--service", "reader", "--", "ls", "/public")
         self.assertEqual(seen, "fourth\n")
+
+    def test_another_checkout_does_not_replace_secrets_without_an_answer(self) -> None:
+        more = {"secrets": {"key": {"file": "key"}}, "include": ["db/compose.yaml"]}
+        self.compose(more, secrets=["key"], environment={"ADMIN": "${ADMIN:-changeme}"})
+        database = {"image": IMAGE, "environment": {"DB": "${DB:-changeme}"}}
+        self.write("db/compose.yaml", json.dumps({"services": {"db": database}}))
+        for name, text in [("key", "real"), (".env", "ADMIN=real"), ("db/.env", "DB=real")]:
+            self.write(name, text)
+        self.quorate("deploy", "--host", "wiki.test")
+
+        self.directory.rename(original := self.directory.with_name("original"))
+        shutil.copytree(original, self.directory, ignore=shutil.ignore_patterns(".env"))
+        self.write("key", "development")
+        self.assertIn("`--keep key`", self.questions())
+        self.assertIn("`--without DB`", self.questions("--keep", "key"))
+        self.write("db/.env", "DB=real")
+        with patch.dict(os.environ, ADMIN=""):
+            self.assertIn("`--without ADMIN`", self.questions("--keep", "key"))
+        self.quorate("deploy", "--keep", "key")
+        self.assertEqual(self.sh("echo $ADMIN $(cat /run/secrets/key)"), "real real")
+
+        self.write("key", "rotated")
+        self.quorate("deploy")
+        self.assertEqual(self.sh("cat /run/secrets/key"), "rotated")
+
+    def test_a_removed_stack_keeps_its_plan_and_its_variables(self) -> None:
+        settings = {"env_file": ["wiki.env"], "environment": {"ADMIN": "${ADMIN:-changeme}"}}
+        self.compose({"volumes": {"pages": None}}, volumes=["pages:/pages"], **settings)
+        self.write(".env", 'ADMIN="real')
+        self.assertNotIn("real", self.site.attempt(1, "deploy", cwd=self.directory).stderr)
+        self.write(".env", "ADMIN=real")
+        self.write("wiki.env", "SALT=fine")
+        self.quorate("deploy", "--host", "wiki.test")
+        self.sh("touch /pages/first")
+        self.quorate("app", "remove", "wiki")
+
+        (self.directory / ".env").unlink()
+        self.write("wiki.env", "")
+        self.compose({"volumes": {"texts": None}}, volumes=["texts:/pages"], **settings)
+        asked = self.questions("--name", "wiki")
+        self.assertIn("`--without wiki_pages`", asked)
+        self.assertIn("`--without SALT`", asked)
+
+        (self.directory / "wiki.env").unlink()
+        self.compose({"volumes": {"pages": None}}, volumes=["pages:/pages"], **settings)
+        self.quorate("deploy", "--name", "wiki")
+        self.assertEqual(self.sh("echo $ADMIN $SALT /pages/*"), "real fine /pages/first")
+
+        self.write("compose.yaml", (self.directory / "compose.yaml").read_text().replace('"name": "wiki"', '"name": "twin"'))
+        self.write("wiki.env", "")
+        self.assertIn("already runs as `wiki`", self.questions())
 
     def test_a_volume_is_neither_emptied_nor_left_behind_without_an_answer(self) -> None:
         self.compose({"volumes": {"pages": None}}, volumes=["pages:/pages"])
@@ -202,15 +255,16 @@ class Plans(unittest.TestCase):
         self.write("site/code", "1")
         self.write("site/settings", "1")
         self.quorate("deploy", "--host", "wiki.test")
-        self.sh("echo theirs | tee /db/a /site/settings; sync")
+        self.sh("echo theirs | tee /db/a /site/settings; echo early > /pages/a; sync")
 
         self.site._binary = BINARY
-        for machine in (3, 2, 1):
+        first = self.site.primary("wiki")
+        for machine in sorted((1, 2, 3), key=lambda it: it == first):
             self.site.primary("wiki")
             self.site.kill(machine)
             self.site.start(machine)
-        self.site.primary("wiki")
-        self.sh("echo later > /pages/a")
+        self.assertEqual(self.site.primary("wiki"), first)
+        self.sh("echo later >> /pages/a")
 
         (self.directory / ".env").unlink()
         said = self.questions()
@@ -219,4 +273,4 @@ class Plans(unittest.TestCase):
         self.write("site/code", "2\n")
         self.quorate("deploy", "--replicate", "/srv/pages")
         found = self.sh("echo $ADMIN; cat /db/a /pages/a /site/*", self.fail_over())
-        self.assertEqual(found.split(), ["secret", "theirs", "later", "2", "theirs"])
+        self.assertEqual(found.split(), ["secret", "theirs", "early", "later", "2", "theirs"])

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
-from quorate_harness import until
+from quorate_harness import run, until
 from stack_site import StackSite, ip_of, lan, prepare, write_busybox_image
 
 BINARY = Path(os.environ["QUORATE"]).resolve()
@@ -43,8 +43,8 @@ def setUpModule() -> None:
     prepare()
 
 
-def ask(ip: str, port: int, mail: str = "") -> list[str]:
-    connection = HTTPConnection(ip, port, timeout=30)
+def ask(ip: str, port: int, mail: str = "", source: str = "") -> list[str]:
+    connection = HTTPConnection(ip, port, timeout=30, source_address=(source, 0))
     try:
         connection.request("GET", f"/cgi-bin/spool?{mail}")
         return connection.getresponse().read().decode().split()
@@ -100,6 +100,16 @@ class PublishedPorts(unittest.TestCase):
         self.assertRaises(ConnectionRefusedError, ask, ip_of(primary), 2551)
         primary = self.deploy("2525:25")
         self.assertEqual(self.await_answer(primary, 2525), [ip_of(primary)])
+
+    def test_a_client_from_the_internet_does_not_seem_private(self) -> None:
+        primary = self.deploy("2525:25")
+        self.await_answer(primary, 2525)
+        client = self.site.other_than(primary)
+        with self.lan.inside(primary):
+            run("ip", "route", "add", "198.51.100.7", "dev", "eth0")
+        with self.lan.inside(client):
+            run("ip", "address", "add", "198.51.100.7/32", "dev", "eth0")
+            self.assertEqual(ask(ip_of(primary), 2525, source="198.51.100.7"), ["192.0.0.8"])
 
     def test_a_reply_waits_and_its_write_survives_its_machine(self) -> None:
         primary = self.deploy("2525:25")

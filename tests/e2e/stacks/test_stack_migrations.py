@@ -52,13 +52,13 @@ class Migrations(unittest.TestCase):
         return request(1, "GET", "/", None, {"Host": "wiki.test"}, 80)[1].strip()
 
     def test_undone_if_only_its_dependencies_ran(self) -> None:
-        said = self.fail_to_migrate({})
+        said = self.fail_to_migrate({"ports": ["127.0.0.1:6379:6379"]})
         self.assertIn("exited with code 3", said)
         self.assertIn("The changes of the release command were undone", said)
         self.assertEqual(self.page(), b"first")
 
-    def test_kept_if_a_service_had_a_port(self) -> None:
-        said = self.fail_to_migrate({"ports": ["6379:6379"]})
+    def test_kept_if_a_service_may_have_had_clients(self) -> None:
+        said = self.fail_to_migrate({"ports": ["6379:6379/udp"]})
         self.assertIn("remain, because `cache` kept running", said)
         self.assertIn("--before-release", said)
         self.assertEqual(self.page(), b"broken")

@@ -18,7 +18,7 @@ use crate::words::{Id, Mode, Span, Wrong};
 
 /// The part of `http.hold` that is left for the previous version to start again, in milliseconds.
 const RESTART_MS: u64 = 5_000;
-/// The most of `http.hold` that is set aside for a stop, in milliseconds. Few programs use all of `stop_within`.
+/// The maximum part of `http.hold` that is reserved for a stop, in milliseconds. Few programs use all of `stop_within`.
 const USUAL_STOP_MS: u64 = 10_000;
 /// A version is never given up sooner than this for the sake of held requests, in milliseconds.
 const MIN_READY_MS: u64 = 10_000;

@@ -4,6 +4,7 @@
 //! .quorate/app/NAME/deploy/NUMBER     a Deploy
 //! .quorate/app/NAME/job/JOB           a History
 //! .quorate/app/NAME/release           Releases
+//! .quorate/app/NAME/removed           the Definition of a removed stack
 //! .quorate/app/NAME/certificate/HOST  a Certificate
 //! .quorate/node/NODE/ingress          an IngressNode
 //! ```
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::deploy::Deploy;
 use super::stop::Stop;
 use super::{APPS, NODES, RESTORING, put};
+use crate::definition::Definition;
 use crate::ingress::HostName;
 use crate::ingress::certificate::Certificate;
 use crate::jobs::History;
@@ -63,6 +65,12 @@ pub fn release_key(app: &Name) -> String {
     format!("{APPS}{app}/release")
 }
 
+/// Returns the key of a removed stack's definition.
+#[must_use]
+pub fn removed_key(app: &Name) -> String {
+    format!("{APPS}{app}/removed")
+}
+
 /// Returns the key that keeps an application from starting until a restore has replaced all its
 /// databases.
 #[must_use]
@@ -92,6 +100,8 @@ pub struct Deployments {
     pub jobs: BTreeMap<(Name, Name), History>,
     /// The releases of each application.
     pub releases: BTreeMap<Name, Releases>,
+    /// The last version of each removed stack.
+    pub removed: BTreeMap<Name, Definition>,
     /// The certificates, by application and host name.
     pub certificates: BTreeMap<(Name, HostName), Certificate>,
     /// The nodes that had an ingress when they last ran.
@@ -123,6 +133,7 @@ impl Deployments {
         let app: Name = app.parse().ok()?;
         match rest.split_once('/') {
             None if rest == "release" => put(&mut self.releases, app, value),
+            None if rest == "removed" => put(&mut self.removed, app, value),
             Some(("deploy", number)) => put(&mut self.deploys, (app, number.parse().ok()?), value),
             Some(("job", job)) => put(&mut self.jobs, (app, job.parse().ok()?), value),
             Some(("stop", node)) => put(&mut self.stops, (app, node.parse::<Id>().ok()?.0), value),

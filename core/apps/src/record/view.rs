@@ -309,16 +309,10 @@ impl View {
         self.up.iter().chain(self.features.keys()).copied()
     }
 
-    /// Counts the nodes that would run a first application as up. Until there is one, they do not
-    /// report that themselves.
+    /// Counts the nodes that would run a first application as up. They report that themselves only a moment
+    /// after there is one.
     #[doc(hidden)]
-    pub fn assume_idle_nodes_are_up(&mut self) {
-        if self.apps.is_empty() {
-            self.count_idle_nodes_as_up();
-        }
-    }
-
-    pub(crate) fn count_idle_nodes_as_up(&mut self) {
+    pub fn count_idle_nodes_as_up(&mut self) {
         self.up.extend(self.features.keys());
     }
 

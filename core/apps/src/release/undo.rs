@@ -86,9 +86,7 @@ impl fmt::Display for Obstacle {
             Obstacle::NoHistory(name) => write!(f, "`{name}` keeps no history"),
             Obstacle::OlderNode => f.write_str("a node runs an earlier version of Quorate"),
             Obstacle::OtherZone => f.write_str("the application has been in another zone since"),
-            Obstacle::NoPoint => {
-                f.write_str("the node that has taken over lacks the state from before")
-            }
+            Obstacle::NoPoint => f.write_str("the new primary has no restore point from before it"),
             Obstacle::Unreadable(why) => write!(f, "the state from before cannot be read: {why}"),
         }
     }
@@ -101,8 +99,10 @@ pub struct Companion {
     pub name: String,
     /// Whether the command's service depends on it. Any other has work of its own, such as a queue.
     pub is_needed: bool,
-    /// Whether it is only on the stack's own networks.
+    /// Whether it is only on the stack's own networks, and no client is connected through the node.
     pub is_private: bool,
+    /// The published ports on which the node holds back new clients, as in `5432/tcp`.
+    pub held_ports: Vec<String>,
 }
 
 impl Attempt {

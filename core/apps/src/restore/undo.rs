@@ -21,7 +21,7 @@ pub fn obstacle(
     let previous = view.update(&definition.name).map(|it| &it.previous);
     let is_exposed = |it: &&Companion| {
         let mut versions = previous.into_iter().chain([definition]);
-        !it.is_needed || !it.is_private || versions.any(|version| has_port(version, &it.name))
+        !it.is_needed || !it.is_private || versions.any(|version| has_port(version, it))
     };
     let exposed: Vec<String> =
         companions.iter().filter(is_exposed).map(|it| it.name.clone()).collect();
@@ -34,11 +34,13 @@ pub fn obstacle(
     view.lacking(FEATURE).next().map(|_| Obstacle::OlderNode)
 }
 
-/// Returns whether clients reach a stack's `service`. A connection of the ingress may outlast the drain.
-fn has_port(definition: &Definition, service: &String) -> bool {
+/// Returns whether clients reach a stack's service. A connection of the ingress may outlast the drain.
+fn has_port(definition: &Definition, companion: &Companion) -> bool {
+    let Companion { name: service, held_ports, .. } = companion;
     let own = definition.stack.as_ref().and_then(|it| it.services.get(service));
     let mut served = definition.destinations().filter_map(|it| definition.locate(&it)?.0);
-    own.is_some_and(|it| !it.ports.is_empty()) || served.any(|it| it == service)
+    own.is_some_and(|it| it.ports.iter().any(|port| !held_ports.contains(port)))
+        || served.any(|it| it == service)
 }
 
 fn epoch(app: &App) -> Option<u64> {
@@ -127,6 +129,7 @@ mod tests {
         let services = json!({
             "db": { "image": "db" },
             "cache": { "image": "cache", "ports": ["6379/tcp"] },
+            "pg": { "image": "pg", "ports": ["5432/tcp"] },
             "web": { "image": "web" },
         });
         let stack = json!({ "project": "p", "web": "web", "services": services });
@@ -137,9 +140,11 @@ mod tests {
             ("db", false, true, true),
             ("db", true, false, true),
             ("cache", true, true, true),
+            ("pg", true, true, false),
             ("web", true, true, true),
         ] {
-            let companions = [Companion { name: name.into(), is_needed, is_private }];
+            let held_ports = ["5432/tcp".into()].into();
+            let companions = [Companion { name: name.into(), is_needed, is_private, held_ports }];
             let expected = is_exposed.then(|| Obstacle::Services([name.into()].into()));
             assert_eq!(obstacle(&View::default(), &definition, &companions), expected);
         }

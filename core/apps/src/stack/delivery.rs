@@ -36,10 +36,10 @@ pub struct Version {
     pub is_deploy: bool,
     /// Identifies the directory from which it was deployed.
     pub checkout: String,
-    /// Whether it leaves out the files that the stack has had since a take-over.
-    pub is_partial: bool,
     /// The paths that services mount.
     pub places: BTreeSet<String>,
+    /// Those of them to which a service can write.
+    pub written: BTreeSet<String>,
     /// The files and directories.
     pub files: BTreeMap<String, Entry>,
     /// The paths below which the user's changes replace those of a service.
@@ -53,7 +53,7 @@ pub trait Volume {
     /// Why a file cannot be read or written.
     type Error;
 
-    /// Returns whether the user has said that deploys leave a path alone.
+    /// Returns whether the user has excluded a path from deploys.
     fn is_ignored(&self, path: &str, is_directory: bool) -> bool;
     /// Returns the description of an entry's contents, or `None` if there is no such entry.
     fn describe(&self, path: &str) -> Result<Option<String>, Self::Error>;
@@ -269,7 +269,7 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// Decides about an entry that the version lacks, and that no service has changed. Not every checkout has
+    /// Decides about an entry that is missing from the version, and that no service has changed. Not every checkout has
     /// every file, so its absence is not always a deletion.
     fn compare_missing<V: Volume>(
         &mut self,
@@ -277,15 +277,16 @@ impl<'a> Delivery<'a> {
         last: &Delivered,
         volume: &V,
     ) -> Result<(), V::Error> {
-        let Version { checkout, files, places, is_partial, is_deploy, .. } = self.version;
+        let Version { checkout, files, places, written, is_deploy, .. } = self.version;
         let has_place = places.iter().any(|it| is_within(path, it) && files.contains_key(it));
         let source = &last.entry.source;
         let is_certain = match source {
             Source::Service => return Ok(()),
             _ if self.is_later(last.number) => true,
-            Source::Repository if *is_partial => return Ok(()),
             Source::Repository => true,
             Source::Untracked(from) if from != checkout => return Ok(()),
+            // It may be an upload, which `git clean` deletes too.
+            Source::Untracked(_) if written.iter().any(|it| is_within(path, it)) => false,
             Source::Untracked(from) | Source::Directory(from) => from == checkout && has_place,
         };
 
@@ -339,13 +340,18 @@ impl<'a> Delivery<'a> {
     ) -> Result<(), V::Error> {
         let last = self.record.files.get(path).filter(|_| !self.is_database(path)).cloned();
         let mut next = last.clone().unwrap_or(Delivered::new(entry.clone(), self.record.number));
-        next.entry = entry.clone();
+        next.follow(entry, &self.version.checkout);
+        let entry = &next.entry.clone();
         let has_new_permissions =
             last.as_ref().is_some_and(|it| !it.entry.permissions.is_like(entry.permissions));
         let is_adopted = last.as_ref().is_some_and(|it| it.entry.source == Source::Service);
 
         let found = if is_wanted || has_new_permissions { self.found(path, volume)? } else { None };
         if is_wanted && found.as_ref() != Some(&entry.contents) {
+            if last.as_ref().is_some_and(|it| self.is_of_other_checkout(path, it)) {
+                self.conflicts.insert(path.into(), Topic::OtherCheckout);
+                return Ok(());
+            }
             if !self.make_room(path, found.as_deref(), last.as_ref(), &mut next, volume)? {
                 self.conflicts.insert(path.into(), Topic::ChangedFile);
                 return Ok(());
@@ -375,6 +381,17 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
+    /// Returns whether replacing a file needs an answer because only another checkout has it, as with production's
+    /// key beside a developer's.
+    fn is_of_other_checkout(&self, path: &str, last: &Delivered) -> bool {
+        let is_foreign =
+            matches!(&last.entry.source, Source::Untracked(from) if *from != self.version.checkout);
+        is_foreign
+            && self.version.is_deploy
+            && !last.entry.is_directory()
+            && !self.is_overwritten(path)
+    }
+
     /// Prepares the replacement of what was `found` at a path. Returns false if that needs an answer.
     fn make_room<V: Volume>(
         &mut self,
@@ -401,7 +418,7 @@ impl<'a> Delivery<'a> {
         }
 
         if found == DIRECTORY || next.entry.is_directory() {
-            // A directory that is set aside takes its entries along.
+            // Moving a directory also moves its entries.
             self.steps.retain(|(it, _)| is_own || !is_within(it, path));
             self.vacate(path, !is_own);
             next.displaced = None;

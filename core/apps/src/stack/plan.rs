@@ -108,7 +108,7 @@ pub enum Storage {
     Replicated,
     /// Outside of it, as the user has chosen.
     Excluded,
-    /// On each machine, which nobody has chosen.
+    /// On each machine, without a choice by the user.
     Local,
 }
 

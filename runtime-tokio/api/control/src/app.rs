@@ -81,14 +81,16 @@ pub(super) async fn answer(
 async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
     let hosted = apps.hosted;
     match request {
-        AppAsk::Apply { definition } => boxed(|| apps.apply(*definition)).await,
+        AppAsk::Apply { definition, without } => boxed(|| apps.apply(*definition, &without)).await,
         AppAsk::LimitCopies { nodes } => apps.limit_copies(nodes).await,
         AppAsk::Renew { name } => apps.renew(&name).await,
-        AppAsk::Deploy { definition, origin, expected, dry_run } => {
-            boxed(|| apps.deploy(*definition, None, origin, expected, dry_run)).await
+        AppAsk::Deploy { definition, without, origin, expected, dry_run } => {
+            boxed(|| apps.deploy(*definition, None, &without, origin, expected, dry_run)).await
         }
         AppAsk::DeployStack { definition, upload, origin, expected, dry_run } => {
-            boxed(|| apps.deploy(*definition, Some(&upload), origin, expected, dry_run)).await
+            let without = &upload.answers.without;
+            boxed(|| apps.deploy(*definition, Some(&upload), without, origin, expected, dry_run))
+                .await
         }
         AppAsk::Project { name } => apps.send_project(&name).await,
         AppAsk::ExportStack { name, to } => boxed(|| apps.export_stack(&name, to)).await,
@@ -262,6 +264,7 @@ impl Apps<'_> {
     async fn remove(&self, name: &Name) -> Result<(), Failure> {
         let failed = |error: ClusterError| self.failed(name.as_str(), &error);
         let runs = |view: &View| view.reports(name).any(|(_, report)| report.is_at_work());
+        self.remember_plan(name).await?;
         // A removed application may still be stopping, and the command may be repeated to force that.
         if !self.registry.remove_app(name).await.map_err(failed)? && !runs(&self.view().await?) {
             return Err(missing(name));

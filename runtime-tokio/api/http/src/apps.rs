@@ -57,8 +57,26 @@ pub(super) struct DeployQuery {
     commit: String,
 }
 
-pub(super) async fn apply(state: Front, Segment(name): Segment<Name>, body: Body) -> Answer {
-    one(&state, AppAsk::Apply { definition: definition(&name, body).await? }).await
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct WithoutQuery {
+    without: String,
+}
+
+impl WithoutQuery {
+    fn paths(&self) -> Vec<String> {
+        self.without.split_terminator(',').map(String::from).collect()
+    }
+}
+
+pub(super) async fn apply(
+    state: Front,
+    Segment(name): Segment<Name>,
+    QueryParams(query): QueryParams<WithoutQuery>,
+    body: Body,
+) -> Answer {
+    let definition = definition(&name, body).await?;
+    one(&state, AppAsk::Apply { definition, without: query.paths() }).await
 }
 
 /// Returns the new deploy, or else the plan of a dry run, or that nothing has changed.
@@ -66,6 +84,7 @@ pub(super) async fn deploy(
     state: Front,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<DeployQuery>,
+    QueryParams(without): QueryParams<WithoutQuery>,
     body: Body,
 ) -> Answer {
     let DeployQuery { dry_run, expected, author, commit } = query;
@@ -73,7 +92,8 @@ pub(super) async fn deploy(
     origin.author = author;
     origin.commit = commit;
     let definition = definition(&name, body).await?;
-    one(&state, AppAsk::Deploy { definition, origin, expected, dry_run }).await
+    let without = without.paths();
+    one(&state, AppAsk::Deploy { definition, without, origin, expected, dry_run }).await
 }
 
 /// Reads the definition in the body: either bare, or wrapped as `app show` returns it.

@@ -37,6 +37,9 @@ pub(super) enum AppCommand {
         /// back only a definition with `update`
         #[arg(long)]
         wait: bool,
+        /// Continue without the data at these paths, which the definition no longer has
+        #[arg(long, value_name = "PATH", value_delimiter = ',')]
+        without: Vec<String>,
     },
     /// List an application's deploys, newest first; `*` marks the current one
     History(AppName),
@@ -277,8 +280,8 @@ pub(super) async fn run(
     let request = match command {
         AppCommand::Init(init) => return init::run(&init, out).map(success),
         AppCommand::Import(import) => return import::run(&import, out).map(success),
-        AppCommand::Apply { file, wait } => {
-            return deploy::apply(data, &file, wait, out).await.map(success);
+        AppCommand::Apply { file, wait, without } => {
+            return deploy::apply(data, &file, without, wait, out).await.map(success);
         }
         AppCommand::History(AppName { name }) => AppAsk::History { name },
         AppCommand::Migrate(it) => return exec::migrate(data, it).await,

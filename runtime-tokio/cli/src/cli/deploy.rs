@@ -3,6 +3,7 @@
 pub(super) mod env;
 mod origin;
 pub(super) mod print;
+mod questions;
 mod stack;
 
 use std::path::{Path, PathBuf};
@@ -58,8 +59,14 @@ async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure>
     images::provide(&mut definition.clone(), earlier.as_ref(), &images::Built::default())
 }
 
-/// Uploads the artifact of the definition at `path`, and returns its name and the request.
-async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAsk), Failure> {
+/// Uploads the artifact of the definition at `path`, and requests its deploy. Returns its name and its number.
+async fn submit_definition(
+    data: &Path,
+    path: &Path,
+    mut without: Vec<String>,
+    dry_run: bool,
+    out: &mut Output,
+) -> Result<(Name, Option<u64>), Failure> {
     let definition = file::read(path)?;
     let name = definition.name.clone();
     // Packing and uploading take time, in which a later command may deploy a later version.
@@ -68,13 +75,26 @@ async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAs
     send_image(data, &definition).await?;
     let packed = Packed::of(definition, path)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
-    Ok((name, AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run }))
+
+    loop {
+        let request = AppAsk::Deploy {
+            definition: Box::new(definition.clone()),
+            without: without.clone(),
+            origin: origin.clone(),
+            expected,
+            dry_run,
+        };
+        match submit(data, request, out).await {
+            Ok(number) => return Ok((name, number)),
+            Err(refusal) => without.extend(questions::answer_without(refusal, out)?),
+        }
+    }
 }
 
 pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result<(), Failure> {
     let Deploy { mut files, dry_run, stack: options } = deploy;
     let takes_over = options.take_over;
-    let has_options = options != stack::StackOptions::default();
+    let has_options = options.need_project();
     if files.is_empty() {
         files.push(origin::default_file(has_options)?);
     }
@@ -83,8 +103,7 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
             Box::pin(stack::submit(data, files, options, dry_run, out)).await?
         }
         [path] if !has_options => {
-            let (name, request) = prepare(data, path, dry_run).await?;
-            (name, submit(data, request, out).await?)
+            submit_definition(data, path, options.without, dry_run, out).await?
         }
         _ => {
             return Err(Failure::usage(
@@ -120,13 +139,21 @@ async fn submit(data: &Path, request: AppAsk, out: &mut Output) -> Result<Option
 pub(super) async fn apply(
     data: &Path,
     path: &Path,
+    mut without: Vec<String>,
     waits: bool,
     out: &mut Output,
 ) -> Result<(), Failure> {
     let definition = Packed::read(path)?.upload(data).await?;
     send_image(data, &definition).await?;
-    let name = definition.name.clone();
-    change(data, (&name, AppAsk::Apply { definition: Box::new(definition) }), waits, out).await
+
+    loop {
+        let request =
+            AppAsk::Apply { definition: Box::new(definition.clone()), without: without.clone() };
+        match change(data, (&definition.name, request), waits, out).await {
+            Ok(()) => return Ok(()),
+            Err(refusal) => without.extend(questions::answer_without(refusal, out)?),
+        }
+    }
 }
 
 /// Sends a request that replaces an application's definition, and with `waits` follows the result.

@@ -10,13 +10,14 @@ const LOCAL: &str = "up, etcd, mirror serve, dev, demo, init, config, shell, sim
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
     rollout rollback, rollout publish, rollout verify, proof verify, key protect, reg import";
 
-/// This has the node write to any path, which no caller from the network may do.
-const SOCKET_ONLY: &str = "mirror backup";
+/// The first has the node write to any path, which no caller from the network may do. The second edits a stack's
+/// decrypted project, which only the control socket hands out.
+const SOCKET_ONLY: [&str; 2] = ["mirror backup", "env"];
 
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {
         let path = format!("{path}{}", command.get_name());
-        let mut known = quorate_http::commands().chain(LOCAL.split(", ")).chain([SOCKET_ONLY]);
+        let mut known = quorate_http::commands().chain(LOCAL.split(", ")).chain(SOCKET_ONLY);
         match known.any(|it| it == path) {
             true => Vec::new(),
             false if command.has_subcommands() => without_route(command, &format!("{path} ")),

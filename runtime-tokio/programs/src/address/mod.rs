@@ -11,6 +11,8 @@ mod frames;
 mod system;
 mod wire;
 
+pub use system::route_locally;
+
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! Kernel requests for a network interface and its addresses: a state query and three rtnetlink(7)
+//! Kernel requests for a network interface and its addresses: a state query and four rtnetlink(7)
 //! messages.
 //!
 //! Each request can block while another process changes the network configuration, so run them on a
 //! blocking thread.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 
 use nix::errno::Errno;
@@ -24,6 +24,13 @@ use crate::probe::ip;
 const SET_LINK: u16 = 19;
 const NEW_ADDRESS: u16 = 20;
 const DELETE_ADDRESS: u16 = 21;
+const NEW_ROUTE: u16 = 24;
+/// `RT_TABLE_LOCAL`, `RTPROT_STATIC`, `RT_SCOPE_HOST` and `RTN_LOCAL`: a route to the machine itself.
+const LOCAL_ROUTE: [u8; 4] = [255, 4, 254, 2];
+/// Attribute types of a route message (`RTA_*`).
+const DESTINATION: u16 = 1;
+const INTERFACE: u16 = 4;
+const LOOPBACK_INDEX: u32 = 1;
 /// `NLM_F_REQUEST | NLM_F_ACK`: a request that the kernel must acknowledge.
 const REQUEST_WITH_ACK: u16 = 0x01 | 0x04;
 /// `NLM_F_REPLACE | NLM_F_CREATE`: replace the address if it exists, else create it.
@@ -116,6 +123,27 @@ impl Interface {
             done => done,
         }
     }
+}
+
+/// Lets this machine's sockets use `ip`, without assigning it to an interface, where programs would take it for
+/// one at which others reach the machine.
+///
+/// # Errors
+///
+/// Fails without `CAP_NET_ADMIN`.
+pub fn route_locally(ip: Ipv4Addr) -> io::Result<()> {
+    let route = [
+        &[AddressFamily::Inet as u8, 32, 0, 0][..],
+        &LOCAL_ROUTE,
+        &[0; 4],
+        &attribute(DESTINATION, &ip.octets()),
+        &attribute(INTERFACE, &LOOPBACK_INDEX.to_ne_bytes()),
+    ];
+    Ok(netlink_request(&with_header(
+        NEW_ROUTE,
+        REQUEST_WITH_ACK | CREATE_OR_REPLACE,
+        &route.concat(),
+    ))?)
 }
 
 /// Builds an rtnetlink address message: the header, the address, and the extra attributes `more`.

@@ -26,3 +26,7 @@ impl VirtualIps {
 }
 
 pub fn remove_stale_addresses(_: &Path) {}
+
+pub fn route_locally(_: std::net::Ipv4Addr) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}

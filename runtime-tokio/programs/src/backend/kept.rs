@@ -19,7 +19,7 @@ const FILE: &str = "containers";
 /// Interval between two attempts to get the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What is known of an application's containers.
+/// The known state of an application's containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     pub(super) is_stack: bool,

@@ -125,7 +125,7 @@ impl Images {
     async fn search(&self, image: &str) -> Result<Image, ImageError> {
         let view = Registry::new(self.node.cluster()).heard().await;
         let mut view = view.map_err(|error| ImageError::Peers(Box::new(error)))?;
-        view.assume_idle_nodes_are_up();
+        view.count_idle_nodes_as_up();
         let older: Vec<NodeId> = view.lacking(FEATURE).collect();
         let may_have =
             |it: &NodeId| *it != self.node.id() && view.is_up(*it) && !older.contains(it);

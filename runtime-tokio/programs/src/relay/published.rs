@@ -6,10 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_core::apps::ingress::published::PublishedPort;
+use quorate_core::apps::ingress::published::{Origin, PUBLIC_CLIENT, PublishedPort};
 use quorate_runtime_tokio::net::with_backlog;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{connect_as, own_address};
@@ -81,12 +82,29 @@ impl Listeners {
 }
 
 /// Connects to a container for a client at `peer`.
-///
-/// The kernel would connect from the gateway of the stack's network, and a mail server, for one, trusts that
-/// network. So only a client on loopback comes from there, as it does under Compose.
 pub async fn connect(peer: IpAddr, addresses: &[IpAddr], port: u16) -> io::Result<TcpStream> {
-    let from = if peer.is_loopback() { None } else { own_address(Ipv4Addr::LOCALHOST.into())? };
-    let from = from.filter(|it| !it.is_loopback());
+    let origin = Origin::of(peer);
+    let from = match origin {
+        Origin::Gateway => None,
+        Origin::Machine => own_address(Ipv4Addr::LOCALHOST.into())?.filter(|it| !it.is_loopback()),
+        Origin::Public => Some(PUBLIC_CLIENT.into()),
+    };
+    match connect_to_any(from, addresses, port).await {
+        Err(error)
+            if origin == Origin::Public && error.kind() == io::ErrorKind::AddrNotAvailable =>
+        {
+            spawn_blocking(|| crate::address::route_locally(PUBLIC_CLIENT)).await??;
+            connect_to_any(from, addresses, port).await
+        }
+        connected => connected,
+    }
+}
+
+async fn connect_to_any(
+    from: Option<IpAddr>,
+    addresses: &[IpAddr],
+    port: u16,
+) -> io::Result<TcpStream> {
     let (last, others) = addresses.split_last().ok_or(io::ErrorKind::ConnectionRefused)?;
     let connect = async |ip: &IpAddr| {
         let stream = connect_as(from, SocketAddr::new(*ip, port)).await?;

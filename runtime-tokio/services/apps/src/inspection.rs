@@ -395,7 +395,7 @@ impl Inspector {
     async fn check_project(&self) -> Result<(), String> {
         let Some(stack) = &self.definition.stack else { return Ok(()) };
         let project = self.provisions.open_project(stack).await.map_err(|it| it.to_string())?;
-        needs::check_paths(&project).map_err(|it| it.to_string())?;
+        needs::check_paths(&project).and(needs::check_data(stack)).map_err(|it| it.to_string())?;
         if self.is_alone().await == Some(true) {
             needs::check_ports(&project).map_err(|it| it.to_string())?;
         }

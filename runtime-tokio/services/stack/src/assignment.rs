@@ -79,7 +79,7 @@ impl Project {
             self.sealed.insert(place.clone(), BASE64_STANDARD.encode(&values[variable]));
         }
 
-        self.update_stack(stack, name, values.contains_key(name));
+        self.update_stack(stack, name, values.get(name).is_some_and(|it| !it.is_empty()));
         Ok(())
     }
 
@@ -137,6 +137,17 @@ impl Templates {
         if all.is_empty() && !is_set {
             return Err(Error::Setting(format!(
                 "there is no variable {name}: see `quorate env list`"
+            )));
+        }
+        let has_env_files =
+            self.env_files.values().flatten().any(|it| !it.is_empty() && !self.files.contains(it));
+        if all.is_empty() && file.is_none() && has_env_files && !self.substitutes(name) {
+            let files: Vec<&str> =
+                known.iter().map(|it| it.as_str()).filter(|it| !it.is_empty()).collect();
+            return Err(Error::Setting(format!(
+                "the Compose file does not use {name}, so only an `env_file` brings it to a service: add `--file` \
+                 with one of {}",
+                files.join(", ")
             )));
         }
         let usual = self.files.last().map_or(ENVIRONMENT, String::as_str);

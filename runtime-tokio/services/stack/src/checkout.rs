@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A project's directory.
 #[derive(Clone, Debug)]
@@ -13,25 +15,31 @@ pub struct Checkout {
     pub directory: PathBuf,
     /// The files that git tracks, if any is in that directory.
     tracked: Option<BTreeSet<PathBuf>>,
+    /// Those of them whose contents differ from the last commit.
+    modified: BTreeSet<PathBuf>,
 }
 
 impl Checkout {
     /// Asks git about a directory.
     #[must_use]
     pub fn new(directory: PathBuf) -> Checkout {
-        let list = || {
-            let top = PathBuf::from(line(&directory, &["rev-parse", "--show-toplevel"])?);
-            let names = git(&top, &["ls-files", "-z", "--recurse-submodules"])?;
+        let top = line(&directory, &["rev-parse", "--show-toplevel"]).map(PathBuf::from);
+        let list = |words: &[&str]| {
+            let top = top.as_ref()?;
+            let names = git(top, words)?;
             let names = names.split(|byte| *byte == 0).filter(|it| !it.is_empty());
             Some(names.map(|it| top.join(OsStr::from_bytes(it))).collect())
         };
-        let this = Checkout { tracked: list(), directory };
+        let tracked = list(&["ls-files", "-z", "--recurse-submodules"]);
+        let modified =
+            list(&["-c", "core.fileMode=false", "diff", "--name-only", "-z", "HEAD", "--"]);
+        let this = Checkout { directory, tracked, modified: modified.unwrap_or_default() };
         if this.tracks(&this.directory) { this } else { Checkout { tracked: None, ..this } }
     }
 
     #[cfg(test)]
     pub(crate) fn without_repository(directory: PathBuf) -> Checkout {
-        Checkout { directory, tracked: None }
+        Checkout { directory, tracked: None, modified: BTreeSet::new() }
     }
 
     pub(crate) fn is_repository(&self) -> bool {
@@ -44,10 +52,27 @@ impl Checkout {
         next.is_some_and(|it| it.starts_with(path))
     }
 
-    /// Returns what identifies the directory. A path may be long, and has a user's name.
+    /// Returns whether every clone of its last commit has the same file.
+    pub(crate) fn has_committed(&self, path: &Path) -> bool {
+        self.tracks(path) && !self.modified.contains(path)
+    }
+
+    /// Returns what identifies the directory's path, which may be long, and has a user's name.
+    #[must_use]
+    pub fn path_id(&self) -> String {
+        fingerprint(self.directory.as_os_str().as_bytes())
+    }
+
+    /// Returns what identifies this very directory. A fresh clone at the same path, or on another machine, has
+    /// none of its uncommitted files.
     #[must_use]
     pub fn id(&self) -> String {
-        fingerprint(self.directory.as_os_str().as_bytes())
+        let origin = self.directory.metadata().ok().map(|it| (it.ino(), it.created().ok()));
+        let since_epoch =
+            |it: SystemTime| it.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let (inode, created_ns) =
+            origin.map_or_default(|(inode, at)| (inode, at.map_or(0, since_epoch)));
+        fingerprint(format!("{} {inode} {created_ns}", self.path_id()).as_bytes())
     }
 
     /// Returns the IDs that identify the repository across clones. There are several, because a shallow

@@ -122,7 +122,10 @@ pub(crate) fn run(mut command: Command, input: &[u8]) -> Result<Printed, Error> 
     let _ = child.stdin.take().expect("it is a pipe").write_all(input);
     let printed = child.wait_with_output().map_err(failed("run", &program))?;
     if !printed.status.success() {
-        return Err(Error::Refused(Compose::explain(&printed.stderr)));
+        let why = Compose::explain(&printed.stderr);
+        // Compose quotes the value in a dotenv file that it cannot parse.
+        let quote = why.find('"').filter(|_| why.contains("failed to read "));
+        return Err(Error::Refused(why[..quote.unwrap_or(why.len())].trim_end().to_owned()));
     }
     let warnings = String::from_utf8_lossy(&printed.stderr).lines().filter_map(warning).collect();
     Ok(Printed { output: printed.stdout, warnings })

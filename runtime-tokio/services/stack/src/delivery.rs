@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use quorate_apps::stack::delivery::{
-    DIRECTORY, Delivery, Entry, LINK, Record, Source, Version, Volume,
+    DIRECTORY, Delivery, Entry, LINK, REPLACED, Record, Source, Version, Volume,
 };
 use quorate_apps::stack::path::{ancestors, is_within};
 use quorate_apps::stack::plan::Question;
@@ -70,7 +70,7 @@ impl Due {
             id,
             is_deploy,
             checkout: rules.checkout.clone(),
-            is_partial: rules.is_partial,
+            written: written(project),
             files: artifact.map_or(Ok(BTreeMap::new()), |it| list(project, &places, it))?,
             places,
             overwritten: rules.overwritten.clone(),
@@ -109,6 +109,15 @@ impl Due {
     }
 }
 
+/// Returns the places beside the Compose file to which a service can write.
+fn written(project: &Project) -> BTreeSet<String> {
+    let all = project
+        .places
+        .iter()
+        .filter(|(_, it)| matches!(it, Place::Beside { is_writable: true, .. }));
+    all.map(|(place, _)| place.clone()).collect()
+}
+
 /// Without a valid record every file counts as a service's, which loses nothing.
 fn read_record(
     project: &Project,
@@ -119,14 +128,7 @@ fn read_record(
     match fs::read(&path) {
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let is_written = |it: &&String| {
-                matches!(project.places[*it], Place::Beside { is_writable: true, .. })
-            };
-            Ok(migrate::record(
-                volume,
-                places,
-                &places.iter().filter(is_written).collect::<Vec<_>>(),
-            ))
+            Ok(migrate::record(volume, places, &written(project).iter().collect::<Vec<_>>()))
         }
         Err(error) => Err(failed("read", &path)(error)),
     }
@@ -155,9 +157,7 @@ fn list(
         };
         left.extend(entries(artifact, &path)?);
         let source = match rules.is_repository {
-            true if manifest.untracked.contains(&path) || rules.is_partial => {
-                Source::Untracked(rules.checkout.clone())
-            }
+            true if manifest.untracked.contains(&path) => Source::Untracked(rules.checkout.clone()),
             true => Source::Repository,
             false => Source::Directory(rules.checkout.clone()),
         };
@@ -167,6 +167,33 @@ fn list(
         all.insert(path, Entry { contents, permissions, source });
     }
     Ok(all)
+}
+
+/// Returns whether a place exists, also through a service's links if they stay in the volume. If it does not,
+/// it can now be created.
+///
+/// The engine would follow any other link, and give a container the machine's files. Failing instead would leave
+/// no running service in which to remove the link, so it is set aside.
+///
+/// # Errors
+///
+/// Fails if the directories above it cannot be created.
+pub fn prepare_place(volume: &Path, place: &str) -> Result<bool, Error> {
+    let top = volume.canonicalize().map_err(failed("find", volume))?;
+    if volume.join(place).canonicalize().is_ok_and(|it| it.starts_with(top)) {
+        return Ok(true);
+    }
+
+    for path in ancestors(place).chain([place]) {
+        if lookup(volume, path)?.is_some_and(|it| it.is_symlink()) {
+            let link = volume.join(path);
+            let kept =
+                format!("{REPLACED}/links/{:.16}", blake3::hash(path.as_bytes()).to_hex().as_str());
+            create_parents(volume, &kept)?;
+            fs::rename(&link, volume.join(kept)).map_err(failed("move", &link))?;
+        }
+    }
+    create_parents(volume, place).map(|()| false)
 }
 
 /// Creates the directories above a place, and refuses a link among them, which a service may have made.

@@ -65,11 +65,6 @@ impl Draft {
         let (settings, options) = Settings::read(model.get("x-quorate"), given, &remembered)?;
         let mut stack = Stack::new(secret_name(name, 0));
         stack.options = options;
-        // An answer about a file of variables holds once, since the checkout is then known.
-        for key in ["keep", "overwrite"] {
-            let entries = stack.options.get_mut(key);
-            entries.into_iter().for_each(|all| all.retain(|it| !reading.has_variables_in(it)));
-        }
 
         let web = match (settings.host.list(), &settings.web) {
             ([], None) if settings.routes().next().is_some() => {
@@ -105,10 +100,22 @@ impl Draft {
         };
         project.templates = reading.templates.clone();
 
-        let mut mounts = Mounts::new(reading, &mut project, &settings, earlier);
+        let mut mounts = Mounts::new(reading, &mut project, &settings, given, earlier);
         mounts.rewrite(&mut model)?;
         stack.local = mounts.local;
         let mut notes = mounts.notes;
+        // An answer about a file of variables or a confidential one holds once, since the checkout is then known.
+        let is_merged_once = |path: &String| {
+            let file = reading.checkout.name_of(path);
+            [&project.templates.variables, &project.sealed_versions]
+                .iter()
+                .any(|it| it.files.contains_key(&file))
+        };
+        for key in ["keep", "overwrite"] {
+            let entries = stack.options.get_mut(key);
+            entries.into_iter().for_each(|all| all.retain(|it| !is_merged_once(it)));
+        }
+
         let updated = simplify(&mut model)?;
         project.model = model;
         describe_services(&project, &updated, &ports, &settings, &mut stack);

@@ -15,6 +15,8 @@ pub struct Earlier {
     pub project: Option<Project>,
     /// Whether that version has worked.
     pub has_worked: bool,
+    /// Whether the stack was removed, which has left its data.
+    pub is_removed: bool,
 }
 
 impl Earlier {

@@ -75,7 +75,7 @@ pub use error::Error;
 pub use export::ExportedFile;
 pub use files::{Files, USUAL_NAMES};
 pub use machine::MachinePort;
-pub use migrate::plan_of as plan_of_earlier_release;
+pub use migrate::{plan_of as plan_of_earlier_release, unreplicated_paths};
 pub use planning::ImageVolumes;
 pub use project::{Mount, OWN_DIRECTORY, Place, Project, anonymous_place, describe_place};
 pub use reading::Reading;

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use crate::model::{entries, entries_mut, items, items_mut, literal, services, take, text};
 use crate::project::Project;
 
-/// Many files mount these although a machine may lack them, and no program minds.
+/// Many Compose files mount these, and their programs also work on a machine without them.
 const OPTIONAL_PATHS: [&str; 4] =
     ["/etc/localtime", "/etc/timezone", "/lib/modules", "/usr/lib/modules"];
 /// The beginning of a reference to a container by its name.

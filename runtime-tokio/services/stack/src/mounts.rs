@@ -13,7 +13,7 @@ use crate::model::{
 };
 use crate::project::{Place, Project, anonymous_place};
 use crate::reading::Reading;
-use crate::settings::Settings;
+use crate::settings::{Options, Settings};
 
 mod sealed;
 
@@ -47,7 +47,11 @@ pub(crate) struct Mounts<'a> {
     reading: &'a Reading,
     project: &'a mut Project,
     settings: &'a Settings,
+    /// The command's options.
+    given: &'a Options,
     earlier: &'a Earlier,
+    /// The paths of the confidential files.
+    sealed_files: BTreeSet<String>,
     /// The sources that entries such as `SERVICE:PATH` stand for. All services then get the same data.
     named_by_target: BTreeMap<&'a String, PathBuf>,
     /// The absolute paths that are replicated. None is below another.
@@ -65,13 +69,18 @@ impl<'a> Mounts<'a> {
         reading: &'a Reading,
         project: &'a mut Project,
         settings: &'a Settings,
+        given: &'a Options,
         earlier: &'a Earlier,
     ) -> Mounts<'a> {
+        project.sealed_versions =
+            earlier.project.as_ref().map_or_default(|it| it.sealed_versions.clone());
         Mounts {
             reading,
             project,
             settings,
+            given,
             earlier,
+            sealed_files: BTreeSet::new(),
             named_by_target: BTreeMap::new(),
             replicated: Vec::new(),
             used: BTreeSet::new(),
@@ -107,6 +116,7 @@ impl<'a> Mounts<'a> {
                 self.secret_or_config(kind, name, declared)?;
             }
         }
+        self.project.sealed_versions.retain(|file| self.sealed_files.contains(file));
         self.inherit_writability();
         let unused = self.settings.exclude.list().iter().filter(|it| !self.used.contains(it));
         self.notes.extend(unused.map(|it| format!("no service mounts `{it}`: check its spelling")));
@@ -156,7 +166,7 @@ impl<'a> Mounts<'a> {
         self.closest(self.settings.replicate.list(), source).is_none_or(|(it, _)| it <= depth)
     }
 
-    /// What a service can write is replicated unless the user has said otherwise.
+    /// A writable mount is replicated unless the user has excluded it.
     fn choose_absolute_paths(&mut self, model: &Json) {
         let mut all = BTreeSet::new();
         let mounts = services(model).flat_map(|(_, it)| items(&it["volumes"]));

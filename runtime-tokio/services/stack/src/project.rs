@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_apps::ingress::published::PublishedPort;
 use quorate_apps::stack::delivery::Permissions;
+use quorate_apps::stack::plan::variables::Variables;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -44,6 +45,9 @@ pub struct Project {
     /// The owners and modes of its confidential files, by place. Any other can be read by all.
     #[serde(default)]
     pub(crate) sealed_permissions: BTreeMap<String, Permissions>,
+    /// A hash of each confidential file by its path, and of what each checkout last had there.
+    #[serde(default)]
+    pub(crate) sealed_versions: Variables,
     /// The names of the volumes and paths that the user has chosen not to replicate.
     #[serde(default)]
     pub(crate) chosen: BTreeSet<String>,

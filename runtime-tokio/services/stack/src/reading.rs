@@ -14,6 +14,7 @@ use crate::dockerfile::{SERVICE, USUAL_PORT};
 use crate::earlier::Earlier;
 use crate::error::Error;
 use crate::files::{Files, config};
+use crate::migrate;
 use crate::model::{built_image, entries, entries_mut, items, services, text};
 use crate::settings::{Options, wrong};
 use crate::templates::{Templates, as_map, names_in};
@@ -94,7 +95,7 @@ impl Files {
         merge.take_from_environment(used_names(&written).iter().map(String::as_str));
         merge.merge_env_files(&written)?;
 
-        let (model, unset) = self.config(compose, &merge, &[])?;
+        let (model, mut unset) = self.config(compose, &merge, &[])?;
         let mut reading = Reading::new(model, self.checkout.clone());
         reading.files = files.iter().map(|it| self.checkout.name_of(it)).collect();
         reading.relative = self.relative_sources(compose, &merge, &reading.model)?;
@@ -113,17 +114,40 @@ impl Files {
             .into_iter()
             .for_each(|all| all.retain(|it, _| !it.starts_with("x-") || it == "x-quorate"));
         let values = merge.templates.values();
-        for name in used_names(&written).into_iter().chain(merge.unset.clone()) {
-            let state = match values.contains_key(&name) {
-                true => Variable::Set,
-                false if unset.contains(&name) || merge.unset.contains(&name) => Variable::Empty,
-                false => Variable::Default,
+        let used: Vec<String> =
+            used_names(&written).into_iter().chain(merge.unset.clone()).collect();
+        unset.extend(merge.unset.clone());
+        reading.templates = merge.finish();
+        let unexplained = reading.templates.capture(written, &reading.model);
+
+        for name in used {
+            let state = match values.get(&name) {
+                // A CI job exports an empty variable for a secret that it does not have.
+                Some(value) if value.is_empty() => Variable::Default,
+                Some(_) => Variable::Set,
+                None if unset.contains(&name) => Variable::Empty,
+                // Compose has found a value elsewhere, such as in the `.env` of an included file.
+                None if unexplained.contains(&name) => Variable::Set,
+                None => Variable::Default,
             };
             reading.variables.insert(name, state);
         }
 
-        reading.templates = merge.finish();
-        reading.templates.capture(written, &reading.model);
+        // A script may have emptied an `env_file`.
+        let now = reading.templates.set_by_env_files(&reading.templates);
+        let before = match &earlier.project {
+            Some(old) if old.variables().is_none() => {
+                migrate::lost_variables(old, &reading.model, &reading.templates)
+                    .into_iter()
+                    .collect()
+            }
+            _ => stored.map_or_default(|it| it.set_by_env_files(&reading.templates)),
+        };
+        for name in now.union(&before) {
+            let state = if now.contains(name) { Variable::Set } else { Variable::Default };
+            reading.variables.entry(name.clone()).or_insert(state);
+        }
+
         reading.templates.apply(&mut reading.model)?;
         Ok(reading)
     }
@@ -211,11 +235,6 @@ impl Reading {
     pub fn expose(&mut self, ports: &[u16]) {
         let ports = if ports.is_empty() { &[USUAL_PORT] } else { ports };
         self.model["services"][SERVICE]["expose"] = ports.iter().map(u16::to_string).collect();
-    }
-
-    /// Returns whether a file is one of those with the variables.
-    pub(crate) fn has_variables_in(&self, file: &str) -> bool {
-        self.templates.variables.files.contains_key(&self.checkout.name_of(file))
     }
 
     /// Returns whether a mount such as `~/data` would be another one for another user.

@@ -1,4 +1,4 @@
-//! What a project says about the services that run beside its release command.
+//! Finds the services that run beside a project's release command.
 
 use quorate_apps::release::undo::Companion;
 
@@ -19,7 +19,12 @@ impl Project {
                     || network["driver"].as_str().is_some_and(|it| it != "bridge")
             };
             let is_private = settings["network_mode"].is_null() && !networks.any(is_shared);
-            Companion { is_needed: needed.contains(&name), is_private, name }
+            Companion {
+                is_needed: needed.contains(&name),
+                is_private,
+                name,
+                held_ports: Vec::new(),
+            }
         };
         self.before_release(service).into_iter().map(describe).collect()
     }

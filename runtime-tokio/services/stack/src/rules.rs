@@ -26,8 +26,6 @@ pub struct Rules {
     /// The owner of that directory.
     pub owner: (u32, u32),
     pub(crate) is_repository: bool,
-    /// Whether it leaves out the files that the stack has had since a take-over.
-    pub(crate) is_partial: bool,
     /// The contents of `.quorateignore`.
     pub(crate) ignored: String,
     pub(crate) kept: BTreeSet<String>,
@@ -43,7 +41,7 @@ pub struct Rules {
 pub(crate) struct Manifest {
     /// Those that differ from the usual ones.
     pub(crate) permissions: BTreeMap<String, Permissions>,
-    /// The entries that the repository lacks.
+    /// The entries that are not committed to the repository.
     pub(crate) untracked: BTreeSet<String>,
 }
 

@@ -41,7 +41,7 @@ const OF_HTTP: [&str; 10] = [
     "strip_path",
 ];
 
-/// The lists of paths, each with the one that says the opposite.
+/// The lists of paths, each with its opposite.
 const ANSWERS: [(&str, &str); 4] = [
     ("exclude", "replicate"),
     ("replicate", "exclude"),

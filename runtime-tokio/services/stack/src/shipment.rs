@@ -74,13 +74,14 @@ impl Draft {
         };
         let stack = self.definition.stack.as_mut().expect("a draft has a stack");
         let plan = stack.plan.as_mut().expect("a draft has a plan");
+        let copied = plan.take_over.as_ref().filter(|it| it.checkout == checkout.id());
+        // A take-over copies the writable places once their services have stopped.
         let copied_ms =
-            plan.take_over.as_ref().filter(|it| it.checkout == checkout.id()).map(|it| it.at_ms);
+            if self.project.is_taken_over { Some(u64::MAX) } else { copied.map(|it| it.at_ms) };
         let rules = Rules {
             checkout: checkout.id(),
             owner: owner_of(&checkout.directory)?,
             is_repository: checkout.is_repository(),
-            is_partial: copied_ms.is_some(),
             ignored: request.ignored.to_owned(),
             kept: places_of(&self.keep),
             overwritten: places_of(&self.overwrite),
@@ -103,10 +104,7 @@ impl Draft {
 
         for (place, kind) in &self.project.places {
             let Place::Beside { path, is_writable } = kind else { continue };
-            // The take-over copies it once its services have stopped.
-            if !(*is_writable && self.project.is_taken_over) {
-                walk.add_place(place, &checkout.absolute(path), *is_writable)?;
-            }
+            walk.add_place(place, &checkout.absolute(path), *is_writable)?;
         }
         if !walk.questions.is_empty() {
             return Err(Error::Questions(walk.questions));
@@ -157,7 +155,21 @@ impl Walk<'_> {
         if !is_plain || self.ignored.has(inside, metadata.is_dir()) {
             return Ok(false);
         }
-        let is_copied = may_be_data && self.copied_ms.is_some_and(|it| changed_ms(metadata) <= it);
+
+        // What a take-over has copied is the services'. Only committed files are delivered all the same, so that
+        // a later deploy notices their deletion.
+        let checkout = self.request.checkout;
+        let is_committed = checkout.has_committed(path);
+        let is_copied = may_be_data
+            && !is_committed
+            && self.copied_ms.is_some_and(|it| changed_ms(metadata) <= it);
+        if is_copied && checkout.tracks(path) {
+            self.rules.kept.insert(inside.to_owned());
+        }
+        if is_copied && self.copied_ms == Some(u64::MAX) {
+            return Ok(false);
+        }
+
         let selected = match may_be_data && !(is_copied && metadata.is_file()) {
             true => self.select_data(inside, path, metadata)?,
             false => Selected::Merged,
@@ -176,7 +188,7 @@ impl Walk<'_> {
         if !metadata.is_symlink() && permissions != usual_permissions(metadata) {
             self.manifest.permissions.insert(inside.to_owned(), permissions);
         }
-        if self.rules.is_repository && !self.request.checkout.tracks(path) {
+        if self.rules.is_repository && !is_committed {
             self.manifest.untracked.insert(inside.to_owned());
         }
         Ok(true)

@@ -108,13 +108,35 @@ impl Templates {
         self.variables.of(self.files.iter().map(String::as_str).chain([ENVIRONMENT]))
     }
 
+    /// Returns whether the Compose files use a variable.
+    pub(crate) fn substitutes(&self, name: &str) -> bool {
+        let mut environments = self.environments.values().flatten();
+        self.fixed.contains(name)
+            || self.sealed.values().any(|it| it == name)
+            || self.settings.values().any(|it| names_in(it).contains(name))
+            || environments
+                .any(|(key, it)| it.is_null() && key == name || names_in(it).contains(name))
+    }
+
+    /// Returns the names that have a value here, in any file that `of` has as an `env_file`.
+    pub(crate) fn set_by_env_files(&self, of: &Templates) -> BTreeSet<String> {
+        let files = of.env_files.values().flatten().filter_map(|it| self.variables.files.get(it));
+        files
+            .flatten()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
     fn expansion(&self) -> Expansion {
         Expansion { values: self.values(), empty: BTreeSet::new() }
     }
 
-    /// Keeps what can be made again of `model`, which Compose has made from `written`.
-    pub(crate) fn capture(&mut self, mut written: Json, model: &Json) {
+    /// Keeps what can be made again of `model`, which Compose has made from `written`. Returns the variables of
+    /// the settings that Compose has made from other values than these.
+    pub(crate) fn capture(&mut self, mut written: Json, model: &Json) -> BTreeSet<String> {
         let mut expansion = self.expansion();
+        let mut unexplained = BTreeSet::new();
         let mut pointers: Vec<String> =
             entries(&model["configs"]).map(|(it, _)| format!("/configs/{it}/content")).collect();
         for (name, service) in services(model) {
@@ -124,10 +146,16 @@ impl Templates {
 
             let Some(own) = written["services"].get_mut(name) else { continue };
             let mut environment = as_map(&own["environment"].take());
-            for (key, template) in environment.iter_mut().filter(|(_, it)| !it.is_null()) {
-                let names = names_in(template);
-                let made = expansion.json(template).ok();
-                if names.is_empty() || made.as_ref() != service["environment"].get(key) {
+            for (key, template) in &mut environment {
+                let found = service["environment"].get(key).filter(|it| !it.is_null());
+                let (names, made) = match &*template {
+                    Json::Null => {
+                        ([key.clone()].into(), expansion.values.get(key).map(|it| literal(it)))
+                    }
+                    template => (names_in(template), expansion.json(template).ok()),
+                };
+                if names.is_empty() || made.as_ref() != found {
+                    unexplained.extend(names.clone());
                     self.fixed.extend(names);
                     *template = json!(false);
                 }
@@ -136,14 +164,16 @@ impl Templates {
         }
 
         for pointer in pointers {
-            if let Some(template) = written.pointer_mut(&pointer)
-                && !names_in(template).is_empty()
-                && expansion.setting(&pointer, template).ok().as_ref() == model.pointer(&pointer)
-            {
+            let Some(template) = written.pointer_mut(&pointer) else { continue };
+            let names = names_in(template);
+            if expansion.setting(&pointer, template).ok().as_ref() != model.pointer(&pointer) {
+                unexplained.extend(names);
+            } else if !names.is_empty() {
                 self.settings.insert(pointer, template.take());
             }
         }
         self.fixed.extend(names_in(&written));
+        unexplained
     }
 
     /// Gives `model` the current values. Returns the variables that have become empty.

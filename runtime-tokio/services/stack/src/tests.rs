@@ -23,7 +23,7 @@ fn draft_at(
 ) -> Result<Draft, Error> {
     model["name"] = json!("shop");
     let reading = Reading::new(model, Checkout::without_repository(directory.into()));
-    let earlier = Earlier { definition: running.cloned(), project: None, has_worked: true };
+    let earlier = Earlier { definition: running.cloned(), has_worked: true, ..Earlier::default() };
     Draft::new(&reading, &"shop".parse().unwrap(), &options(given), &earlier)
 }
 

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};
 
-use quorate_apps::stack::plan::variables::{ENVIRONMENT, REPOSITORY, Side, Values};
+use quorate_apps::stack::plan::variables::{ENVIRONMENT, REPOSITORY, Side, Values, Variables};
 use quorate_compose::substitute;
 use serde_json::{Value as Json, json};
 
+use crate::checkout::Checkout;
 use crate::compose::Compose;
 use crate::dockerfile;
 use crate::error::{Error, failed};
@@ -18,8 +19,30 @@ use crate::model::{entries, items, literal, services, text};
 use crate::settings::Options;
 use crate::templates::Templates;
 
-/// These describe whoever runs the command, so the first deploy's values stay.
+/// These describe the user who runs the command, so the first deploy's values stay.
 const PERSONAL: [&str; 2] = ["HOME", "USER"];
+
+/// Merges the `values` in the file `name` of a checkout, and returns the names of those that change. `given` are
+/// the command's options.
+pub(crate) fn merge_file(
+    stored: &mut Variables,
+    checkout: &Checkout,
+    given: &Options,
+    name: &str,
+    values: Values,
+) -> Result<Vec<String>, Error> {
+    let is_in =
+        |key: &str| given.get(key).into_iter().flatten().any(|it| checkout.name_of(it) == name);
+    let sides = [("keep", Side::Cluster), ("overwrite", Side::Checkout)];
+    let side = sides.into_iter().find(|(key, _)| is_in(key)).map(|(_, side)| side);
+
+    let path = checkout.absolute(name);
+    let source = if checkout.has_committed(&path) { REPOSITORY.to_owned() } else { checkout.id() };
+    if checkout.tracks(&path) {
+        stored.branch_off(name, &source);
+    }
+    Ok(stored.merge(name, &source, values, side)?)
+}
 
 /// The variables of one reading.
 pub(crate) struct Merge<'a> {
@@ -157,15 +180,7 @@ impl<'a> Merge<'a> {
     }
 
     fn merge(&mut self, name: &str, values: Values) -> Result<Vec<String>, Error> {
-        let checkout = &self.files.checkout;
-        let is_in = |key: &str| {
-            self.given.get(key).into_iter().flatten().any(|it| checkout.name_of(it) == name)
-        };
-        let sides = [("keep", Side::Cluster), ("overwrite", Side::Checkout)];
-        let side = sides.into_iter().find(|(key, _)| is_in(key)).map(|(_, side)| side);
-        let is_shared = checkout.tracks(&checkout.absolute(name));
-        let source = if is_shared { REPOSITORY.to_owned() } else { checkout.id() };
-        Ok(self.templates.variables.merge(name, &source, values, side)?)
+        merge_file(&mut self.templates.variables, &self.files.checkout, self.given, name, values)
     }
 
     /// Returns the values in each of these files, whose formats are given.

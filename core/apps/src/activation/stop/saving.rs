@@ -1,4 +1,4 @@
-//! Tells from the kernel's counters whether a program that has been asked to stop is still saving.
+//! Infers from the kernel's counters whether a program that has been asked to stop is still saving.
 
 use quorate_machine::Time;
 

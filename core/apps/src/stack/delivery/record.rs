@@ -12,6 +12,8 @@ use super::DIRECTORY;
 const MAX_VERSIONS: usize = 64;
 /// The bit by which the modes of two users' checkouts usually differ.
 const GROUP_MAY_WRITE: u32 = 0o020;
+/// The only bits of a mode that a repository records.
+const EXECUTABLE: u32 = 0o111;
 
 /// A file, a link or a directory of a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,15 +50,32 @@ impl Permissions {
         let ignored = if self.owner.is_none() { GROUP_MAY_WRITE } else { 0 };
         self.owner == other.owner && (self.mode ^ other.mode) & !ignored == 0
     }
+
+    /// Returns whether a fresh checkout has this mode.
+    fn has_usual_mode(self) -> bool {
+        [0o644, 0o755].contains(&(self.mode & !GROUP_MAY_WRITE))
+    }
+
+    /// Returns these, with `chosen` in place of whatever a fresh checkout would have too.
+    fn completed_by(self, chosen: Permissions) -> Permissions {
+        let mode = match (self.has_usual_mode(), self.mode & EXECUTABLE, chosen.mode & EXECUTABLE) {
+            (false, ..) => self.mode,
+            (true, 0, _) => chosen.mode & !EXECUTABLE,
+            // Those who may read it may now execute it.
+            (true, _, 0) => chosen.mode | chosen.mode >> 2 & EXECUTABLE,
+            (true, ..) => chosen.mode,
+        };
+        Permissions { owner: self.owner.or(chosen.owner), mode }
+    }
 }
 
-/// Where an entry came from. That decides which deploy can tell that the user has deleted it.
+/// Where an entry came from. That decides which deploy can detect that the user has deleted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
     /// A repository, so every checkout has it.
     Repository,
-    /// This checkout of a repository, which does not track it.
+    /// This checkout of a repository, to which these contents were not committed.
     Untracked(String),
     /// This directory, which is in no repository.
     Directory(String),
@@ -74,13 +93,31 @@ pub struct Delivered {
     /// The service's file that it has replaced, which returns if that deploy is undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub displaced: Option<Displaced>,
+    /// The checkout that has chosen its permissions, unless they are those of a fresh one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    chosen_by: Option<String>,
 }
 
 impl Delivered {
     /// Creates an entry that has displaced nothing.
     #[must_use]
     pub fn new(entry: Entry, number: u64) -> Delivered {
-        Delivered { entry, number, displaced: None }
+        Delivered { entry, number, displaced: None, chosen_by: None }
+    }
+
+    /// Takes the entry that `checkout` has. A repository records no owners and modes, so a checkout that has
+    /// the usual ones does not undo those of another.
+    pub(super) fn follow(&mut self, entry: &Entry, checkout: &str) {
+        let own = entry.permissions;
+        let is_inherited = self.chosen_by.as_deref().is_some_and(|it| it != checkout)
+            && self.entry.is_directory() == entry.is_directory();
+        let permissions = if is_inherited { own.completed_by(self.entry.permissions) } else { own };
+
+        if permissions == own {
+            let is_usual = own.owner.is_none() && own.has_usual_mode();
+            self.chosen_by = (!is_usual).then(|| checkout.into());
+        }
+        self.entry = Entry { permissions, ..entry.clone() };
     }
 }
 

@@ -74,8 +74,14 @@ pub enum Topic {
     Unreadable,
     /// Both the user and a service have changed these files.
     ChangedFile,
-    /// Files that another directory has deployed are missing.
+    /// These files would replace those that only another checkout has.
+    OtherCheckout,
+    /// Files that a deploy has delivered are missing, and may not have been deleted on purpose.
     MissingFile,
+    /// A definition no longer replicates these paths.
+    Dropped,
+    /// A definition replicates these paths again, whose replicas may be outdated.
+    Resumed,
 }
 
 /// An option of `quorate deploy` that answers a question.
@@ -154,7 +160,7 @@ impl Question {
         let files = |answer, effect| with(answer, &covering(&self.subjects), effect);
         let copy = all(Replicate, "begins with a copy of it, which is replicated");
         let exclude = all(Exclude, "uses each machine's own, which does not fail over");
-        let empty = all(Without, "begins without that data, and deletes none");
+        let empty = all(Without, "begins without that data, and deletes nothing");
         match self.topic {
             Topic::Original => vec![
                 with(
@@ -165,9 +171,14 @@ impl Question {
                 empty,
             ],
             Topic::Existing => vec![copy, exclude, empty],
-            Topic::Elsewhere | Topic::Above | Topic::Unknown | Topic::External => {
-                vec![exclude, empty]
-            }
+            Topic::Elsewhere | Topic::Above | Topic::Unknown => vec![exclude, empty],
+            Topic::External => vec![
+                all(Without, "creates it empty, and replicates it"),
+                all(
+                    Exclude,
+                    "uses each machine's own, which you must create, and which does not fail over",
+                ),
+            ],
             Topic::OtherStack => {
                 vec![all(Without, "gives this stack a separate one, which begins empty")]
             }
@@ -176,13 +187,16 @@ impl Question {
             }
             Topic::Unreplicable => vec![exclude],
             Topic::Uneven | Topic::Split => vec![copy, exclude],
-            Topic::LeftBehind | Topic::Displaced => {
-                vec![all(Without, "goes on without that data, and deletes none")]
+            Topic::Resumed => {
+                vec![all(Without, "continues with the replicas' data, and deletes nothing")]
+            }
+            Topic::LeftBehind | Topic::Displaced | Topic::Dropped => {
+                vec![all(Without, "continues without that data, and deletes nothing")]
             }
             Topic::Upgrade => vec![with(Pull, &[], "upgrades it")],
             Topic::Public => vec![all(Publish, "opens it")],
             Topic::EmptyVariable => vec![all(Without, "leaves it empty")],
-            Topic::LostVariable => vec![all(Without, "uses the default")],
+            Topic::LostVariable => vec![all(Without, "continues without that value")],
             Topic::OtherValues => {
                 vec![all(Keep, "keeps the cluster's values"), all(Overwrite, "uses the file's")]
             }
@@ -199,6 +213,10 @@ impl Question {
             Topic::ChangedFile => vec![
                 files(Keep, "keeps the service's, and leaves it alone from now on"),
                 files(Overwrite, "uses yours from now on, and keeps a copy of the service's"),
+            ],
+            Topic::OtherCheckout => vec![
+                files(Keep, "keeps the stack's, and leaves it alone from now on"),
+                files(Overwrite, "uses yours, and any checkout's from now on"),
             ],
             Topic::MissingFile => vec![
                 files(Keep, "keeps it, and leaves it alone from now on"),
@@ -258,7 +276,10 @@ impl fmt::Display for Question {
             Topic::Split => format!(
                 "a service reads {all} from the machine, and would miss what the stack writes below that path"
             ),
-            Topic::LeftBehind => format!("no service mounts {all} any longer, which has the stack's data"),
+            Topic::LeftBehind => format!(
+                "no service mounts {all} any longer, which has the stack's data. A renamed volume keeps it with \
+                 the old one as its `name`. For a path, mount both once, and move the files with `quorate app exec`"
+            ),
             Topic::Displaced => format!("the service would no longer find its data at {all}"),
             Topic::Upgrade => format!(
                 "the service {all} has data, and would get another image of the same name, which may convert that for good"
@@ -270,7 +291,7 @@ impl fmt::Display for Question {
                 "the file uses {all} without a value: set it in `.env`, in the environment or with `quorate env set`"
             ),
             Topic::LostVariable => format!(
-                "{all} has a value in the running version, and now has only the file's default: set it in `.env` \
+                "{all} has a value in the running version, and now is empty or has only the file's default: set it in `.env` \
                  or in the environment"
             ),
             Topic::OtherValues => format!(
@@ -287,7 +308,17 @@ impl fmt::Display for Question {
                 "{all} cannot be read, and may be the data of a project that has run here. `--take-over` moves that in"
             ),
             Topic::ChangedFile => format!("both you and a service have changed {all}"),
-            Topic::MissingFile => format!("an earlier deploy has brought {all}, which this directory lacks"),
+            Topic::OtherCheckout => format!(
+                "the stack has {all} from another checkout, which had not committed it, and yours differs"
+            ),
+            Topic::MissingFile => format!("an earlier deploy delivered {all}, which is missing from this directory"),
+            Topic::Dropped => format!(
+                "the application has data in {all}, which this definition no longer has under the same path and name"
+            ),
+            Topic::Resumed => format!(
+                "the replicas have data for {all} from an earlier version, which may take the place of what was \
+                 written there since"
+            ),
         })
     }
 }

@@ -51,7 +51,7 @@ pub struct Found {
 pub struct Situation<'a> {
     /// The version that works, if there is one. It has a plan.
     pub current: Option<&'a Stack>,
-    /// Whether the stack has data from before its removal, which no plan describes.
+    /// Whether the stack has data from before a removal by 0.3.0, which has kept no plan.
     pub was_removed: bool,
     /// Each node's name and what it has, unless it could not be asked.
     pub nodes: &'a BTreeMap<NodeId, (String, Option<Found>)>,
@@ -271,7 +271,7 @@ impl Review<'_> {
         self.set_copy(key, Some(FirstCopy { path, node: Some(Id(node)), deploy }));
     }
 
-    /// Checks something that stays on the machine, although the user has not said so.
+    /// Checks data that stays on the machine, although the user has not excluded it.
     fn check_local(&mut self, data: &Data) {
         let name = &data.name;
         let is_below =
@@ -320,6 +320,24 @@ impl Review<'_> {
                 self.ask(Topic::Displaced, "", mount);
             }
         }
+
+        for mount in data.mounts.iter().filter(|it| !next.services.contains_key(service_of(it))) {
+            if self.is_renamed_with_other_data(key, mount) && !self.is_given_up(mount) {
+                self.ask(Topic::Displaced, "", mount);
+            }
+        }
+    }
+
+    /// Returns whether new services mount the target of a removed service's `mount`, and none has its data there.
+    fn is_renamed_with_other_data(&self, key: &str, mount: &str) -> bool {
+        let target = &mount[service_of(mount).len()..];
+        let is_new = |service: &str| {
+            self.situation.current.is_some_and(|it| !it.services.contains_key(service))
+        };
+        let is_successor = |it: &String| it.strip_suffix(target).is_some_and(is_new);
+        let found = self.proposed.data.iter().filter(|(_, it)| it.mounts.iter().any(is_successor));
+        let keys: Vec<&str> = found.map(|(key, _)| key.as_str()).collect();
+        !keys.is_empty() && !keys.contains(&key)
     }
 
     /// A node may have pulled a tag again. An image that no registry has is one that the user has built.

@@ -278,6 +278,24 @@ fn a_checkout_changes_only_the_variables_that_it_has_changed() {
     stored.merge(".env", "ben", example.clone(), Some(Side::Cluster)).unwrap();
     stored.merge(".env", "ben", example.clone(), None).unwrap();
     assert_eq!(stored.of([".env"])["A"], "rotated");
-    stored.merge(".env", REPOSITORY, example, None).unwrap();
-    assert_eq!(stored.of([".env"])["A"], "changeme");
+    assert_eq!(stored.merge(".env", REPOSITORY, example, None).unwrap_err().detail, "A");
+}
+
+#[test]
+fn an_uncommitted_value_needs_no_answer_and_outlasts_a_clone() {
+    let values = |value: &str| -> Values { [("A".into(), value.into())].into() };
+    let mut stored = Variables::default();
+    stored.merge(".env", REPOSITORY, values("changeme"), None).unwrap();
+    stored.branch_off(".env", "ana");
+    stored.merge(".env", "ana", values("real"), None).unwrap();
+    stored.merge(".env", REPOSITORY, values("changeme"), None).unwrap();
+    assert_eq!(stored.of([".env"]), values("real"));
+}
+
+#[test]
+fn a_renamed_service_does_not_start_empty_while_another_mounts_its_data() {
+    let mut cluster = Cluster::new();
+    cluster.accepts(stack(&["rows db:/db", "rows dump:/source"]));
+    assert_eq!(cluster.deploy(stack(&["new pg:/db", "rows dump:/source"])), ["Displaced db:/db"]);
+    cluster.accepts(stack(&["rows pg:/db", "new replica:/db", "rows dump:/source"]));
 }

@@ -14,7 +14,7 @@ use super::{Question, Topic};
 
 /// Stands for the environment of the commands among the files.
 pub const ENVIRONMENT: &str = "";
-/// Stands for all checkouts, if their repository has a file.
+/// Stands for all checkouts, if a file is as their repository has it.
 pub const REPOSITORY: &str = "repository";
 /// Number of checkouts whose values are remembered for each file.
 const MAX_CHECKOUTS: usize = 4;
@@ -55,9 +55,9 @@ impl Variables {
         side: Option<Side>,
     ) -> Result<Vec<String>, Question> {
         let known = self.offered.entry(file.into()).or_default();
-        let is_first = known.is_empty();
         let last = known.iter().position(|(it, _)| it == checkout);
         let stored = self.files.entry(file.into()).or_default();
+        let is_first = known.is_empty() && stored.is_empty();
         let differing = offered.iter().filter(|(name, it)| stored.get(*name) != Some(it));
         let mut changed: BTreeSet<&String> = differing.map(|(name, _)| name).collect();
 
@@ -67,7 +67,7 @@ impl Variables {
                 side == Some(Side::Checkout) || base.get(*name) != offered.get(*name)
             });
             changed.extend(base.keys().filter(|name| !offered.contains_key(*name)));
-        } else if !changed.is_empty() && !is_first && checkout != REPOSITORY && side.is_none() {
+        } else if !changed.is_empty() && !is_first && side.is_none() {
             let names = changed.iter().map(|it| it.as_str()).collect::<Vec<_>>().join(", ");
             return Err(Question::new(Topic::OtherValues, vec![file.into()], names));
         }
@@ -87,6 +87,15 @@ impl Variables {
         }
         known.truncate(MAX_CHECKOUTS);
         Ok(changed)
+    }
+
+    /// Lets a checkout that has edited the repository's file begin with the values that the repository had.
+    pub fn branch_off(&mut self, file: &str, checkout: &str) {
+        let Some(known) = self.offered.get_mut(file) else { return };
+        let shared = known.iter().find(|(it, _)| it == REPOSITORY).map(|(_, it)| it.clone());
+        if let Some(values) = shared.filter(|_| known.iter().all(|(it, _)| it != checkout)) {
+            known.insert(0, (checkout.into(), values));
+        }
     }
 
     /// Forgets the files that the project no longer uses.

@@ -1,11 +1,8 @@
 //! `quorate app apply`, `rollback` and `renew`.
 
-use std::path::Path;
-
 use quorate_app_host::check_platform;
 use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
-use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::request::{Refusal, Request, rollback_target};
 use quorate_core::apps::deploy::{Change, Kind, Origin};
@@ -21,8 +18,8 @@ use quorate_core::apps::release::undo::{Attempt, Stage};
 use quorate_core::apps::routing::{certificate, certificate_owner, former_hosts, served_hosts};
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
-use quorate_core::apps::volumes::Volume;
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::{change, data_change};
 
 use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::date::now_ms;
@@ -44,20 +41,41 @@ pub(super) fn refusal(name: &Name, why: &Refusal) -> Failure {
     Failure::new(code, format!("`{name}` {why}"))
 }
 
+/// Refuses a definition that would leave data behind, unless `without` names that. `has_project` says
+/// whether it comes with a Compose project, whose plan is reviewed.
+pub(super) fn check_data(
+    view: &View,
+    next: &Definition,
+    without: &[String],
+    has_project: bool,
+) -> Result<(), Failure> {
+    if !has_project {
+        data_change::check_keeps_stack(view, next).map_err(refused)?;
+    }
+    let questions = data_change::questions(view, next, without);
+    if questions.is_empty() { Ok(()) } else { Err(Failure::of_questions(&questions)) }
+}
+
 impl Apps<'_> {
-    pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
+    pub(super) async fn apply(
+        &self,
+        mut definition: Definition,
+        without: &[String],
+    ) -> Result<(), Failure> {
         self.validate(&mut definition).await?;
         self.stage(&definition, Kind::Apply).await?;
         let pull_failure = self.pull(&mut definition).await?;
         let name = &definition.name;
-        let next = |view: &View, build| match view.app(name) {
-            Some(app) => {
-                update::apply((app, view.update(name)), &definition, build).map_err(refused)
-            }
-            None => {
+        let next = |view: &View, build| {
+            check_data(view, &definition, without, false)?;
+            let Some(app) = view.app(name) else {
                 let definition = definition.clone();
-                Ok((App { definition, build, stopped: false, moved: None, zone: None }, None))
-            }
+                return Ok((
+                    App { definition, build, stopped: false, moved: None, zone: None },
+                    None,
+                ));
+            };
+            update::apply((app, view.update(name)), &definition, build).map_err(refused)
         };
         let before = self.define(name, Kind::Apply, next).await?;
         self.prune_artifacts(name).await;
@@ -238,16 +256,7 @@ fn request() -> Request {
 
 /// Returns the warnings about replacing the definition in `view` with `next`.
 pub(super) fn notes<'a>(view: &'a View, next: &'a Definition) -> impl Iterator<Item = String> + 'a {
-    let all = [
-        dependency_note,
-        leftover_note,
-        owner_note,
-        dropped_note,
-        path_note,
-        retry_note,
-        former_note,
-        split_note,
-    ];
+    let all = [dependency_note, owner_note, retry_note, former_note, split_note];
     all.into_iter().filter_map(move |note| note(view, next))
 }
 
@@ -262,17 +271,6 @@ fn split_note(view: &View, next: &Definition) -> Option<String> {
     Some(format!(
         "`{other}` also mounts the volume `{volume}`, but the two do not see the same files, because \
          only one replicates it: `quorate deploy` runs a Compose file whose services share a volume"
-    ))
-}
-
-/// Warns that the archive of earlier `files` is still there.
-fn leftover_note(view: &View, next: &Definition) -> Option<String> {
-    let name = &next.name;
-    view.app(name).filter(|app| app.definition.files.is_empty())?;
-    view.synced(name, next.archive()?)?;
-    Some(format!(
-        "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
-         are restored and newer ones quarantined: check `quorate app status {name}`"
     ))
 }
 
@@ -305,57 +303,6 @@ fn owner_note(view: &View, next: &Definition) -> Option<String> {
     Some(format!(
         "the contents of `files` keep their owners, so `{user}` may be unable to write them: run \
          `chown -R {user}` on them on the primary"
-    ))
-}
-
-/// Warns of a directory or a database that the new definition no longer has, as after a typing error.
-fn dropped_note(view: &View, next: &Definition) -> Option<String> {
-    let earlier = &view.app(&next.name)?.definition;
-    if let Some(volume) = earlier.volume.keys().find(|name| !next.volume.contains_key(*name)) {
-        return Some(format!(
-            "the volume `{volume}` is no longer mounted. Its files are kept, and return with a volume of that name"
-        ));
-    }
-    let has_moved = |(name, it): &(&Name, &Volume)| {
-        earlier.volume.get(*name).is_some_and(|old| old.path != it.path)
-    };
-    if let Some((name, volume)) = next.volume.iter().find(has_moved) {
-        let path = volume.path.escape_debug();
-        return Some(format!(
-            "the volume `{name}` keeps its files, and hides any that `{path}` has now"
-        ));
-    }
-    let databases = earlier.own_databases().filter(|(name, _)| !next.database.contains_key(*name));
-    let directories = earlier.files.iter().filter(|path| !next.files.contains(path));
-    let dropped: Vec<&String> = directories.chain(databases.map(|(_, it)| &it.path)).collect();
-    let is_converted =
-        |path: &&String| next.volume.values().any(|it| Path::new(path).starts_with(&it.path));
-    if !dropped.is_empty() && dropped.iter().all(is_converted) {
-        let name = &next.name;
-        return Some(format!(
-            "to move its data into the volume, run `quorate app volume import {name}` on the node where it last ran"
-        ));
-    }
-    let dropped = dropped
-        .iter()
-        .map(|it| it.escape_debug().to_string())
-        .reduce(|all, it| all + "`, `" + &it)?;
-    Some(format!(
-        "`{dropped}` is no longer replicated, and only the current primary keeps its latest contents. If \
-         that is a mistake, roll back before the application moves"
-    ))
-}
-
-/// Warns that a database does not follow its `path`.
-fn path_note(view: &View, next: &Definition) -> Option<String> {
-    let mut earlier = view.app(&next.name)?.definition.database.iter();
-    let (name, moved) = earlier.find(|(name, it)| {
-        view.synced(&next.name, name).is_some()
-            && next.database.get(name).is_some_and(|now| now.path != it.path)
-    })?;
-    Some(format!(
-        "database `{name}` was at `{}`: the program starts only once a node has that file at the new path",
-        moved.path.escape_debug()
     ))
 }
 

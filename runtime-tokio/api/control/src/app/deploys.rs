@@ -14,7 +14,7 @@ use quorate_core::apps::stack::VOLUME;
 use quorate_core::apps::words::Name;
 use serde_json::Value;
 
-use super::apply::{notes, refusal};
+use super::apply::{check_data, notes, refusal};
 use super::deployment::describe_deploy;
 use super::{Apps, missing};
 use crate::date::now_ms;
@@ -31,6 +31,7 @@ impl Apps<'_> {
         &self,
         mut definition: Definition,
         upload: Option<&StackUpload>,
+        without: &[String],
         origin: Origin,
         expected: Option<u64>,
         dry_run: bool,
@@ -45,6 +46,7 @@ impl Apps<'_> {
         let expected = expected.unwrap_or_else(|| latest_number(&view, name));
         self.check_not_restoring(name).await?;
         self.validate(&mut definition).await?;
+        check_data(&view, &definition, without, upload.is_some())?;
         let mut project = None;
         let image_notes = match upload {
             Some(upload) => {
@@ -62,6 +64,8 @@ impl Apps<'_> {
             None => self.pin(&mut definition, false).await?,
         };
         let enqueue = |view: &View, definition: &Definition, revision| {
+            // The running version may have got its first data while the images were pulled.
+            check_data(view, definition, without, upload.is_some())?;
             let request = Request::new(origin.clone(), now_ms());
             request.enqueue(view, definition, expected, revision).map_err(|it| refusal(name, &it))
         };

@@ -83,7 +83,7 @@ impl Apps<'_> {
     async fn pin_image(&self, definition: &mut Definition, keeps: bool) -> Result<Pinned, Failure> {
         let Some(name) = definition.image.clone() else { return Ok(Pinned::default()) };
         let mut view = self.view().await?;
-        view.assume_idle_nodes_are_up();
+        view.count_idle_nodes_as_up();
         let obstacle = self.transfer_obstacle(&view, definition).await?;
         let mut nodes = eligible_nodes(view.clone(), definition);
         // The image may have been built on a node that does not run the application.

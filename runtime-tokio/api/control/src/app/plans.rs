@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use quorate_app_host::instances::{Instances, Refusal};
 use quorate_app_host::secrets::Secrets;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::deploy::awaits_first_version;
-use quorate_core::apps::record::View;
+use quorate_core::apps::deploy::{awaits_first_version, removed_version};
+use quorate_core::apps::record::deployment::removed_key;
+use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::stack::Stack;
 use quorate_core::apps::stack::plan::{self, Plan, Question, Situation, review};
 use quorate_core::apps::update::Trial;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::task;
 use quorate_stack::{ImageVolumes, Project, plan_of_earlier_release};
 use tokio::task::JoinSet;
@@ -66,18 +68,35 @@ fn check_settled(view: &View, name: &Name) -> Result<(), Failure> {
 impl Apps<'_> {
     pub(super) async fn send_project(&self, name: &Name) -> Result<(), Failure> {
         let view = self.view().await?;
-        let secret = stack_of(&view, name)?.project.as_str();
+        let removed = removed_version(&view, name).filter(|_| view.app(name).is_none());
+        let stack = removed.and_then(|it| it.stack.as_ref());
+        let secret = stack.map_or_else(|| stack_of(&view, name), Ok)?.project.as_str();
         let mut project = None;
         if self.load_secrets().await?.get(secret).is_some() {
             let opened = Secrets::new(&self.hosted.node).open(secret).await;
             project = Some(opened.map_err(|error| Failure::refused(error.to_string()))?);
         }
-        let has_worked = self.has_worked(&view, name).await;
+        let has_worked = removed.is_some() || self.has_worked(&view, name).await;
         let is_stopped = view.app(name).is_some_and(|it| it.stopped);
-        self.send(AppAnswer::Project(ProjectDoc { project, has_worked, is_stopped })).await
+        let removed = removed.cloned().map(Box::new);
+        self.send(AppAnswer::Project(ProjectDoc { project, has_worked, is_stopped, removed })).await
     }
 
-    /// Returns whether the volume has what the stack's definition says. A restored one has no deploys either.
+    /// Records the version of an application that is about to be removed, if it is a stack that has worked.
+    pub(super) async fn remember_plan(&self, name: &Name) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let Some(app) = view.app(name) else { return Ok(()) };
+        if self.has_worked(&view, name).await {
+            let working = Trial::of(&view, name).map_or(&app.definition, |it| &it.update.previous);
+            let cluster = self.registry.cluster();
+            let stored =
+                cluster.put(removed_key(name), encode(working), WriteOptions::default()).await;
+            stored.map_err(|error| self.failed(name.as_str(), &error))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the volume matches the stack's definition. A restored one has no deploys either.
     async fn has_worked(&self, view: &View, name: &Name) -> bool {
         let Ok(stack) = stack_of(view, name) else { return false };
         let is_copied = stack.plan.as_ref().is_some_and(|it| it.take_over.is_some());
@@ -96,7 +115,7 @@ impl Apps<'_> {
         let name = &definition.name.clone();
         check_settled(view, name)?;
         let mut view = view.clone();
-        view.assume_idle_nodes_are_up();
+        view.count_idle_nodes_as_up();
         let eligible = eligible_nodes(view.clone(), definition);
         let current = self.remembered(&view, name, &new.project).await?;
         let notes = self.plan_data(&view, definition, new, current.as_ref()).await?;
@@ -119,7 +138,7 @@ impl Apps<'_> {
         let runs_on = view.reports(name).find(|(_, it)| it.token.is_some()).map(|(node, _)| node);
         let situation = Situation {
             current: current.as_ref(),
-            was_removed: has_replicas && view.app(name).is_none(),
+            was_removed: has_replicas && view.app(name).is_none() && current.is_none(),
             nodes: &nodes.collect(),
             eligible: &eligible,
             runs_on,
@@ -151,10 +170,11 @@ impl Apps<'_> {
         name: &Name,
         next: &Project,
     ) -> Result<Option<Stack>, Failure> {
-        if !self.has_worked(view, name).await {
-            return Ok(None);
-        }
-        let mut stack = stack_of(view, name)?.clone();
+        let working = match self.has_worked(view, name).await {
+            true => Some(stack_of(view, name)?),
+            false => removed_version(view, name).and_then(|it| it.stack.as_ref()),
+        };
+        let Some(mut stack) = working.cloned() else { return Ok(None) };
         if stack.plan.is_none() {
             let project = self.open_project(&stack).await.ok();
             let images = self.image_volumes(view, &stack).await?;

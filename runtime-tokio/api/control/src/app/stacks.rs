@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use quorate_app_host::secrets::{self, Secrets};
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use quorate_core::apps::deploy::progress::Step;
-use quorate_core::apps::deploy::retained;
+use quorate_core::apps::deploy::{removed_version, retained};
 use quorate_core::apps::image::pinned_id;
 use quorate_core::apps::record::View;
-use quorate_core::apps::stack::{Stack, is_secret_of, secret_name};
+use quorate_core::apps::stack::{Stack, is_secret_of, same_project, secret_name};
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::take_over::begin_near_files;
 use quorate_runtime_tokio::host::secret;
@@ -75,6 +75,12 @@ impl Apps<'_> {
             return Err(Failure::refused(format!(
                 "a stack `{name}` was removed, and its data is still there. To continue with that, pass \
                  `--name {name}`; for another project, or to begin afresh, choose another `--name`"
+            )));
+        }
+        if let Some(other) = same_project(view, definition).filter(|_| !upload.is_named) {
+            return Err(Failure::refused(format!(
+                "this project already runs as `{other}`, and `{name}` would be a second stack without its data. \
+                 Pass `--name {other}` to deploy the first, or `--name {name}` to create the second"
             )));
         }
         let is_interrupted =
@@ -189,7 +195,8 @@ impl Apps<'_> {
                 return Ok(());
             }
             let view = self.view().await?;
-            let stacks = retained(&view, name).into_iter().filter_map(|it| it.stack.as_ref());
+            let versions = retained(&view, name).into_iter().chain(removed_version(&view, name));
+            let stacks = versions.filter_map(|it| it.stack.as_ref());
             let needed: BTreeSet<&str> = stacks.map(|it| it.project.as_str()).collect();
             for (secret, sealed) in own {
                 // A recent one may belong to a deploy that has not been recorded yet.

@@ -238,7 +238,7 @@ pub(super) async fn check_snapshots(app: &App, backup: &Origin) -> Option<String
     ))
 }
 
-/// Like [`check_snapshots`], for one application of a full backup. Whoever replaces live data has chosen its time.
+/// Like [`check_snapshots`], for one application of a full backup. A user who replaces live data has chosen its time.
 async fn check_outdated(
     registry: &Registry,
     saved: &App,

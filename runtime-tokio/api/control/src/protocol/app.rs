@@ -31,10 +31,16 @@ pub enum AppAsk {
     /// Creates an application, or replaces the definition of the application with the same name.
     Apply {
         definition: Box<Definition>,
+        /// The paths whose data the definition may leave behind.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        without: Vec<String>,
     },
     /// Returns what would change, and records a deploy of the definition, which the cluster carries out.
     Deploy {
         definition: Box<Definition>,
+        /// The paths whose data the definition may leave behind.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        without: Vec<String>,
         #[serde(default)]
         origin: Origin,
         /// The number of the latest deploy when the client began, or 0 if there was none.
@@ -312,7 +318,7 @@ impl AppAsk {
             AppAsk::Deploy { definition, .. } | AppAsk::DeployStack { definition, .. } => {
                 change().audited("deploy application", definition.name.as_str())
             }
-            AppAsk::Apply { definition } => {
+            AppAsk::Apply { definition, .. } => {
                 change().audited("define application", definition.name.as_str())
             }
             AppAsk::Move { name, node } => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{Kind, Phase};
 use quorate_core::apps::jobs::Run;
@@ -45,6 +46,9 @@ pub struct ProjectDoc {
     pub has_worked: bool,
     /// Whether the stack is stopped.
     pub is_stopped: bool,
+    /// The stack's last definition, if it was removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed: Option<Box<Definition>>,
 }
 
 /// A request about one service of a stack.

@@ -28,6 +28,8 @@ const LOGS: &[(&str, &str)] = &[
     SERVICE,
 ];
 const SERVICE: (&str, &str) = ("service", "Only this service of a Compose stack");
+pub(super) const WITHOUT: (&str, &str) =
+    ("without", "The paths whose data the definition may leave behind, separated by commas");
 
 #[derive(Deserialize)]
 struct ServiceQuery {
@@ -135,6 +137,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     put("/v1/apps/{name}", "applyApp", Owner)
         .summary("Create or update an application from its definition")
         .handler(|| erased(apps::apply))
+        .query(&[WITHOUT])
         .accepts(of::<NewDefinition>)
         .example(r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#)
         .returns(|it| it.variant::<AppAnswer>("done"))

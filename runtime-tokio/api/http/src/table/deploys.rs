@@ -50,6 +50,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             ("expected", "Fail unless this is the number of the latest deploy"),
             ("author", "Who deploys, for the history"),
             ("commit", "The git commit, for the history"),
+            super::apps::WITHOUT,
         ])
         .accepts(of::<NewDefinition>)
         .example(r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#)

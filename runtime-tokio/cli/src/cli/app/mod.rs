@@ -31,7 +31,6 @@ Optional keys include:
   ready = "http://127.0.0.1:8080/health"                  # health check
   volume.data = { path = "data" }                         # disk replication
   database.main = { path = "main.db", copies = 2 }        # SQLite replication
-  volume.data = { path = "/var/lib/shop/uploads" }        # a replicated directory
   address = { ip = "10.0.0.100/32", interface = "eth0" }  # virtual IP
   service.web = { port = 8080 }                           # service discovery
   http = { port = 8080, host = "shop.example.com" }       # ingress and HTTPS

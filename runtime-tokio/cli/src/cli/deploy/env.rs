@@ -144,7 +144,7 @@ impl Scope {
 
 async fn load(data: &Path, name: &Name) -> Result<Current, Failure> {
     let (earlier, is_stopped) = recall(data, name).await?;
-    let definition = earlier.definition.ok_or_else(|| {
+    let definition = earlier.definition.filter(|_| !earlier.is_removed).ok_or_else(|| {
         Failure::not_found(format!("there is no application `{name}`: see `quorate app status`"))
     })?;
     if definition.stack.is_none() {

@@ -4,22 +4,21 @@ mod build;
 mod files;
 mod identity;
 mod inputs;
-mod questions;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::StackUpload;
-use quorate_control::protocol::{Failure, Reply};
+use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
-use quorate_core::apps::stack::plan::Answers;
+use quorate_core::apps::stack::plan::{Answer, Answers, Choice};
 use quorate_core::apps::words::Name;
 use quorate_stack::{
     Compose, Draft, Earlier, Error, Files, Options, Project, Reading, USUAL_NAMES,
 };
 
-use super::origin;
+use super::{origin, questions};
 use crate::cli::app::volume::absolute;
 use crate::cli::app::wrap_request;
 use crate::cli::app_requests::definition_of;
@@ -49,9 +48,9 @@ pub(super) struct StackOptions {
     /// Begin these absolute paths or volumes with a copy of what a node has there
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     replicate: Vec<String>,
-    /// Go on without the data of these volumes, paths or projects, or the values of these variables
+    /// Continue without the data of these volumes, paths or projects, or the values of these variables
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    without: Vec<String>,
+    pub(super) without: Vec<String>,
     /// Let your changes of these mounted files replace a service's, of which copies are kept
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     overwrite: Vec<String>,
@@ -85,6 +84,32 @@ pub(super) struct StackOptions {
 }
 
 impl StackOptions {
+    /// Returns whether any is given that a definition cannot have.
+    pub(super) fn need_project(&self) -> bool {
+        *self != StackOptions { without: self.without.clone(), ..StackOptions::default() }
+    }
+
+    /// Adds an answer to these options, or to the Compose files at `paths`.
+    fn add(&mut self, choice: Choice, paths: &mut Vec<PathBuf>) -> Result<(), Failure> {
+        let Choice { answer, values, .. } = choice;
+        match answer {
+            Answer::TakeOver => self.take_over = true,
+            Answer::Pull => self.pull = true,
+            Answer::Replicate => self.replicate.extend(values),
+            Answer::Exclude => self.exclude.extend(values),
+            Answer::Without => self.without.extend(values),
+            Answer::Publish => self.publish.extend(values),
+            Answer::Overwrite => self.overwrite.extend(values),
+            Answer::Keep => self.keep.extend(values),
+            Answer::Web => self.web = values.into_iter().next(),
+            Answer::Files => {
+                let directory = Files::new(paths).map_err(failure)?.checkout.directory;
+                *paths = values.iter().map(|it| directory.join(it)).collect();
+            }
+        }
+        Ok(())
+    }
+
     /// Returns those that a later deploy continues to use.
     fn remembered(&self) -> Options {
         let StackOptions { host, web, exclude, replicate, overwrite, keep, release, .. } =
@@ -127,29 +152,39 @@ pub(super) async fn submit(
             let (name, request) = prepare(data, &paths, &options, dry_run).await?;
             Ok((name, super::submit(data, request, out).await?))
         };
-        match attempt.await {
-            Err(refusal) => questions::answer(refusal, &mut paths, &mut options, out)?,
+        let choices = match attempt.await {
+            Err(refusal) => questions::answer(refusal, out)?,
             submitted => return submitted,
-        }
+        };
+        choices.into_iter().try_for_each(|it| options.add(it, &mut paths))?;
     }
 }
 
-/// Returns what the cluster has of a stack, and whether that is stopped.
+/// Returns what the cluster has of a stack, even of a removed one, and whether that is stopped.
 pub(super) async fn recall(data: &Path, name: &Name) -> Result<(Earlier, bool), Failure> {
     let mut earlier =
         Earlier { definition: definition_of(data, name).await?, ..Earlier::default() };
-    if earlier.stack().is_none() {
+    if earlier.definition.is_some() && earlier.stack().is_none() {
         return Ok((earlier, false));
     }
+
     let mut session = Session::open_soon(data, true).await?;
-    let reply = session.last_reply(wrap_request(AppAsk::Project { name: name.clone() })).await?;
+    let reply = session.last_reply(wrap_request(AppAsk::Project { name: name.clone() })).await;
     session.close().await?;
-    let Some(Reply::App(AppAnswer::Project(doc))) = reply else {
-        return Err(Failure::failed("the node has not sent the stack's project: try again"));
+    let doc = match reply {
+        Ok(Some(Reply::App(AppAnswer::Project(doc)))) => doc,
+        Ok(_) => {
+            return Err(Failure::failed("the node has not sent the stack's project: try again"));
+        }
+        Err(failure) if failure.code == Code::NotFound => return Ok((earlier, false)),
+        Err(failure) => return Err(failure),
     };
+
     earlier.project =
         doc.project.map(|it| Project::decode(it.expose())).transpose().map_err(failure)?;
     earlier.has_worked = doc.has_worked;
+    earlier.is_removed = doc.removed.is_some();
+    earlier.definition = earlier.definition.or(doc.removed.map(|it| *it));
     Ok((earlier, doc.is_stopped))
 }
 
@@ -174,6 +209,7 @@ async fn prepare(
     let expected = Some(super::latest_number(data, &name).await?);
     let (earlier, _) = recall(data, &name).await?;
     earlier.stack().into_iter().for_each(|it| inputs.recall(&it.options));
+    inputs.check_files(&files.checkout.directory)?;
     inputs.apply(&mut files);
     files.name = project_name(&files, &compose, &earlier)?;
 
@@ -206,7 +242,9 @@ async fn prepare(
 
     let upload = upload(&draft, options, &files)?;
     let built = early.map_or_else(|| build(&reading), Ok)?;
-    images::provide(&mut packed.definition, earlier.definition.as_ref(), &built)?;
+    // The nodes have not kept a removed stack's images.
+    let running = earlier.definition.as_ref().filter(|_| !earlier.is_removed);
+    images::provide(&mut packed.definition, running, &built)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     let origin = origin::of(&files.checkout.directory.join(USUAL_NAMES[0]));
     let definition = Box::new(definition);

@@ -97,7 +97,7 @@ pub enum StackError {
          node, or deploy with `--without {0}`"
     )]
     NotCopied(String),
-    /// The machine lacks something.
+    /// The machine does not meet a requirement.
     #[error(transparent)]
     Unmet(#[from] needs::Unmet),
     /// The project of this name runs without Quorate.

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 
-use quorate_stack::{MachinePort, Project};
+use quorate_stack::{MachinePort, Project, unreplicated_paths};
 
 use super::containers::{escape, get};
 use super::names::{Listed, is_of_stack};
@@ -34,6 +34,11 @@ pub enum Unmet {
         "it mounts {0}, which this machine lacks: copy that here, or mount a path beside the Compose file"
     )]
     Path(PathBuf),
+    #[error(
+        "its data in {0} is not replicated, and is on the node where it ran before: start that node, and deploy \
+         with `--replicate {0}`, or with `--exclude {0}` to run without that data"
+    )]
+    Unreplicated(PathBuf),
     #[error("another container is called `{0}`: remove that one, or change this `container_name`")]
     ContainerName(String),
     #[error("another stack's network is called `{0}`: change the `name` of one of them")]
@@ -67,6 +72,12 @@ pub fn check_ports(project: &Project) -> std::result::Result<(), Unmet> {
 pub fn check_paths(project: &Project) -> std::result::Result<(), Unmet> {
     let missing = project.required_paths().into_iter().find(|it| !it.exists());
     missing.map_or(Ok(()), |path| Err(Unmet::Path(path)))
+}
+
+/// Keeps a stack that 0.3.0 has deployed from starting empty. The engine has created these paths where it has run.
+pub fn check_data(stack: &quorate_core::apps::stack::Stack) -> std::result::Result<(), Unmet> {
+    let missing = unreplicated_paths(stack).into_iter().find(|it| !it.exists());
+    missing.map_or(Ok(()), |path| Err(Unmet::Unreplicated(path)))
 }
 
 impl Stack {

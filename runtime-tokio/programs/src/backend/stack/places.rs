@@ -43,6 +43,7 @@ impl Places<'_> {
         if project.is_taken_over && !self.plan.is_on_trial && is_empty() {
             return Err(StackError::NotTakenOver);
         }
+        super::needs::check_data(&self.plan.stack)?;
         let lease = volume.join(LEASE_DIRECTORY);
         fs::create_dir_all(&lease).map_err(failed("create", &lease))?;
 
@@ -63,8 +64,7 @@ impl Places<'_> {
             self.mounts.iter().map(|it| (&*it.source, None)).collect();
         all.extend(project.places.iter().map(|(place, kind)| (place.as_str(), Some(kind))));
         for (place, kind) in all {
-            delivery::create_parents(volume, place)?;
-            if volume.join(place).symlink_metadata().is_err() {
+            if !delivery::prepare_place(volume, place)? {
                 self.create(place, kind).await?;
             }
         }

@@ -10,12 +10,13 @@ use std::time::Duration;
 use nix::sys::resource::{Resource, getrlimit};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::ingress::published::PublishedPort;
+use quorate_core::apps::release::undo::Companion;
 use quorate_core::apps::words::Name;
 use quorate_programs::relay::published::{self, Listeners};
 use quorate_runtime_tokio::task;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -49,9 +50,18 @@ pub(crate) struct PortError {
 
 /// The result of the last attempt to open a port.
 type Attempt = Option<Result<(), PortError>>;
-type Served = BTreeMap<PublishedPort, (watch::Receiver<Attempt>, AbortOnDropHandle<()>)>;
 
-/// The tasks that serve a stack's ports. Each ends with the program.
+#[derive(Debug, Default)]
+struct Served {
+    /// The task of each port. It ends with the program.
+    tasks: BTreeMap<PublishedPort, (watch::Receiver<Attempt>, AbortOnDropHandle<()>)>,
+    /// A lock for each service, which its connections share.
+    clients: BTreeMap<String, Arc<RwLock<()>>>,
+    /// The locks of the services whose new clients wait.
+    held: Vec<OwnedRwLockWriteGuard<()>>,
+}
+
+/// The ports of a stack.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ports(Arc<Mutex<Served>>);
 
@@ -65,9 +75,10 @@ impl Program {
     /// Serves these ports and no others. Those that were served before stay open, as do all connections.
     pub(crate) fn publish(&self, app: &Name, ports: &BTreeSet<PublishedPort>) {
         let mut served = self.ports.lock();
-        served.retain(|port, _| ports.contains(port));
+        served.held.clear();
+        served.tasks.retain(|port, _| ports.contains(port));
         for port in ports {
-            served.entry(port.clone()).or_insert_with(|| {
+            served.tasks.entry(port.clone()).or_insert_with(|| {
                 let (report, attempt) = watch::channel(None);
                 let (program, app, port) = (self.clone(), app.clone(), port.clone());
                 let serving = task::spawn(async move {
@@ -80,6 +91,27 @@ impl Program {
                 (attempt, AbortOnDropHandle::new(serving))
             });
         }
+    }
+
+    /// Makes new clients of a service wait, unless it has one now, and records the result in `companion`. A failed
+    /// release command can be undone only if no client has written, so they wait until
+    /// [`admit_clients`](Self::admit_clients) or the next version.
+    pub(crate) fn hold_clients(&self, companion: &mut Companion) {
+        let mut served = self.ports.lock();
+        let clients = Arc::clone(served.clients.entry(companion.name.clone()).or_default());
+        let Ok(held) = clients.try_write_owned() else {
+            companion.is_private = false;
+            return;
+        };
+        served.held.push(held);
+
+        let own = served.tasks.iter().filter(|(port, _)| port.service == companion.name);
+        let open = own.filter(|(_, (attempt, _))| matches!(*attempt.borrow(), Some(Ok(()))));
+        companion.held_ports = open.map(|(port, _)| format!("{}/tcp", port.first)).collect();
+    }
+
+    pub(crate) fn admit_clients(&self) {
+        self.ports.lock().held.clear();
     }
 
     /// Fails if a port is not open. Outside a `deploy`, that must not keep a site down: the port opens once it is free.
@@ -97,7 +129,7 @@ impl Program {
     }
 
     async fn await_ports(&self) -> Result<(), PortError> {
-        let attempts: Vec<_> = self.ports.lock().values().map(|(it, _)| it.clone()).collect();
+        let attempts: Vec<_> = self.ports.lock().tasks.values().map(|(it, _)| it.clone()).collect();
         for mut attempt in attempts {
             let is_open = attempt.wait_for(|it| matches!(it, Some(Ok(()))));
             // The last attempt has the reason.
@@ -119,6 +151,7 @@ impl Program {
         report.send_replace(Some(Ok(())));
         let (service, target) = (&port.service, port.target);
         info!(%app, %service, target, port = listeners.port(), "publishing a port");
+        let clients = Arc::clone(self.ports.lock().clients.entry(service.clone()).or_default());
 
         loop {
             let Ok((client, peer)) = listeners.accept().await else {
@@ -126,6 +159,7 @@ impl Program {
                 continue;
             };
             let permit = CONNECTIONS.acquire().await.expect("it is never closed");
+            let admitted = Arc::clone(&clients).read_owned().await;
             let turn = self.connections.fetch_add(1, Ordering::Relaxed);
             let addresses = self.containers().addresses(service, turn);
             let program = self.clone();
@@ -134,7 +168,7 @@ impl Program {
                 if program.relay(&mut client, peer, &addresses, target).await.is_err() {
                     published::reset(&client);
                 }
-                drop(permit);
+                drop((permit, admitted));
             }));
         }
     }

@@ -199,12 +199,15 @@ impl Start {
     }
 
     /// Runs the release command if it is due. A deploy gets a restore point in either case.
-    async fn release(&self, companions: Vec<Companion>) -> Result<(), ReleaseError> {
+    async fn release(&self, mut companions: Vec<Companion>) -> Result<(), ReleaseError> {
         let Start { node, program, definition, databases, .. } = self;
+        companions.iter_mut().for_each(|it| program.hold_clients(it));
         let run = [RELEASE.to_owned()].into_iter().chain(definition.release.clone()).collect();
         let held =
             jobs::Held { node, program, definition, run, databases, token: self.token, companions };
-        held.release(self.deploy).await
+        held.release(self.deploy).await?;
+        program.admit_clients();
+        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use quorate_apps::stack::plan::variables::Values;
 use serde_json::Value as Json;
 
 use super::Mounts;
@@ -12,6 +13,7 @@ use crate::error::{Error, failed};
 use crate::model::{literal, take, text};
 use crate::project::SEALED;
 use crate::rules::{owner_of, permissions_of};
+use crate::variables::merge_file;
 
 /// Maximum size of a confidential file, in bytes.
 const MAX_SEALED_BYTES: u64 = 256 << 10;
@@ -78,32 +80,60 @@ impl Mounts<'_> {
         Ok(place)
     }
 
-    /// Such a file is seldom in a repository, so a checkout that lacks it gets the stored one.
+    /// Such a file is seldom in a repository, so it is merged like a file of variables: a checkout that does not
+    /// have it, or has not changed it, gets the stored one.
     pub(super) fn seal_file(&mut self, name: &str, path: &Path) -> Result<String, Error> {
         let place = format!("{SEALED}{name}");
+        let checkout = &self.reading.checkout;
+        let file = checkout.name_of(path);
         let stored = self.earlier.project.as_ref().filter(|it| it.sealed.contains_key(&place));
-        if let Some(stored) = stored.filter(|_| !path.exists()) {
+        self.sealed_files.insert(file.clone());
+
+        let versions = &mut self.project.sealed_versions;
+        if let Some(stored) = stored {
+            // They may have come from another path, or from 0.3.0.
+            versions
+                .files
+                .entry(file.clone())
+                .or_insert_with(|| version_of(&stored.sealed[&place]));
+        }
+        let mut own = None;
+        if stored.is_none() || path.exists() {
+            let contents = read(path)?;
+            merge_file(versions, checkout, self.given, &file, version_of(&contents))?;
+            own = Some(contents).filter(|it| versions.files[&file] == version_of(it));
+        }
+
+        if let Some(stored) = stored.filter(|_| own.is_none()) {
             self.project.sealed.insert(place.clone(), stored.sealed[&place].clone());
             let permissions = stored.sealed_permissions.get(&place);
             self.project.sealed_permissions.extend(permissions.map(|it| (place.clone(), *it)));
             return Ok(place);
         }
+        self.project.sealed.insert(place.clone(), own.map_or_else(|| read(path), Ok)?);
 
         let metadata = path.metadata().map_err(failed("read", path))?;
-        if metadata.len() > MAX_SEALED_BYTES {
-            return Err(Error::Setting(format!(
-                "{} has more than {MAX_SEALED_BYTES} bytes, which is too much for a secret: mount it",
-                path.display()
-            )));
-        }
-        let contents = fs::read(path).map_err(failed("read", path))?;
-        self.project.sealed.insert(place.clone(), BASE64_STANDARD.encode(contents));
-
-        let permissions = permissions_of(&metadata, owner_of(&self.reading.checkout.directory)?);
+        let permissions = permissions_of(&metadata, owner_of(&checkout.directory)?);
         // One that all may read needs no owner.
         if permissions.mode & 0o115 != 0o004 {
             self.project.sealed_permissions.insert(place.clone(), permissions);
         }
         Ok(place)
     }
+}
+
+/// Returns a confidential file in Base64.
+fn read(path: &Path) -> Result<String, Error> {
+    if path.metadata().map_err(failed("read", path))?.len() > MAX_SEALED_BYTES {
+        return Err(Error::Setting(format!(
+            "{} has more than {MAX_SEALED_BYTES} bytes, which is too much for a secret: mount it",
+            path.display()
+        )));
+    }
+    Ok(BASE64_STANDARD.encode(fs::read(path).map_err(failed("read", path))?))
+}
+
+/// Returns a file's hash as its only value.
+fn version_of(contents: &str) -> Values {
+    [("its contents".to_owned(), blake3::hash(contents.as_bytes()).to_string())].into()
 }

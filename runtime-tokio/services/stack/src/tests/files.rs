@@ -2,12 +2,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::PathBuf;
+use std::process::Command;
 
 use quorate_apps::stack::plan::{Question, TakeOver, Topic};
 use serde_json::json;
 
 use super::{draft_at, options};
-use crate::delivery::{Due, create_parents};
+use crate::delivery::{Due, create_parents, prepare_place};
 use crate::shipment::{MANIFEST, Request};
 use crate::{Checkout, Earlier, Error, OWN_DIRECTORY, Project};
 
@@ -17,6 +18,8 @@ const SQLITE: &str = "SQLite format 3\0";
 struct Site {
     home: tempfile::TempDir,
     checkout: &'static str,
+    /// Whether the next deploy is a take-over.
+    takes_over: bool,
     earlier: Earlier,
     /// The project and the artifact of each version.
     versions: Vec<(Project, PathBuf)>,
@@ -31,8 +34,13 @@ impl Site {
     fn new(files: &[(&str, &str)]) -> Site {
         let home = tempfile::tempdir().unwrap();
         fs::create_dir_all(home.path().join("volume").join(OWN_DIRECTORY)).unwrap();
-        let site =
-            Site { home, checkout: "laptop", earlier: Earlier::default(), versions: Vec::new() };
+        let site = Site {
+            home,
+            checkout: "laptop",
+            takes_over: false,
+            earlier: Earlier::default(),
+            versions: Vec::new(),
+        };
         files.iter().for_each(|(name, text)| write(site.own(name), text));
         site
     }
@@ -56,8 +64,9 @@ impl Site {
         let mut draft =
             draft_at(directory.to_str().unwrap(), model, given, self.earlier.definition.as_ref())
                 .unwrap();
+        draft.project.is_taken_over = std::mem::take(&mut self.takes_over);
         let ignored = &fs::read_to_string(directory.join(".quorateignore")).unwrap_or_default();
-        let checkout = &Checkout::without_repository(directory.clone());
+        let checkout = &Checkout::new(directory.clone());
         let request = Request { checkout, ignored, given: &options(given), earlier: &self.earlier };
         let shipment = match draft.select_files(request) {
             Err(Error::Questions(all)) => return Err(all),
@@ -76,7 +85,7 @@ impl Site {
         self.start(&draft.project, &artifact, true)?;
         self.versions.push((draft.project, artifact));
         self.earlier =
-            Earlier { definition: Some(draft.definition), project: None, has_worked: true };
+            Earlier { definition: Some(draft.definition), has_worked: true, ..Earlier::default() };
         Ok(())
     }
 
@@ -101,6 +110,32 @@ impl Site {
     fn roll_back(&self, version: usize) {
         let (project, artifact) = &self.versions[version];
         self.start(project, artifact, false).unwrap();
+    }
+
+    fn git(&self, words: &[&str]) {
+        let mut git = Command::new("git");
+        git.args([
+            "-c",
+            "user.name=test",
+            "-c",
+            "user.email=test@example.com",
+            "-c",
+            "commit.gpgSign=false",
+        ]);
+        let done =
+            git.args(words).current_dir(self.home.path().join(self.checkout)).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+    }
+
+    fn commit(&self, paths: &[&str]) {
+        self.git(&["init"]);
+        self.git(&[&["add"], paths].concat());
+        self.git(&["commit", "--message", "Change the site"]);
+    }
+
+    fn switch_to_clone(&mut self) {
+        self.git(&["clone", ".", "../clone"]);
+        self.checkout = "clone";
     }
 
     fn question(&mut self, given: &[(&str, &str)]) -> (Topic, String) {
@@ -197,7 +232,7 @@ fn a_take_over_leaves_everything_to_the_services() {
     }
     let checkout = Checkout::without_repository(site.home.path().join("laptop")).id();
     let plan = site.earlier.definition.as_mut().and_then(|it| it.stack.as_mut()?.plan.as_mut());
-    plan.unwrap().take_over = Some(TakeOver { checkout, at_ms: u64::MAX });
+    plan.unwrap().take_over = Some(TakeOver { checkout, at_ms: u64::MAX - 1 });
     site.deploy(&[("keep", "")]).unwrap();
     assert_eq!(site.read(["code", "shop.db", "photo"]), ["later"; 3]);
 
@@ -221,6 +256,80 @@ fn modes_arrive_and_follow_the_user() {
     site.deploy(&[]).unwrap();
     let mode = |name| site.live(name).metadata().unwrap().mode() & 0o7777;
     assert_eq!(["key", "cache", "run"].map(mode), [0o400, 0o1777, 0o750]);
+}
+
+#[test]
+fn a_clone_undoes_nothing_that_was_not_committed() {
+    let mut site = Site::new(&[("run", "1"), ("settings", "example"), ("cache/.gitkeep", "")]);
+    site.commit(&["."]);
+    ["settings", "key"].iter().for_each(|it| write(site.own(it), "production"));
+    for (name, mode) in [("run", 0o600), ("cache", 0o777)] {
+        fs::set_permissions(site.own(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+    site.deploy(&[]).unwrap();
+
+    site.switch_to_clone();
+    ["run", "key"].iter().for_each(|it| write(site.own(it), "2"));
+    assert_eq!(site.question(&[]), (Topic::OtherCheckout, "./app/key ./app/settings".into()));
+    site.deploy(&[("keep", "./app/key"), ("overwrite", "./app/settings")]).unwrap();
+    assert_eq!(site.read(["run", "key", "settings"]), ["2", "production", "example"]);
+    let mode = |site: &Site, name| site.live(name).metadata().unwrap().mode() & 0o7777;
+    assert_eq!([mode(&site, "run"), mode(&site, "cache")], [0o600, 0o777]);
+
+    site.checkout = "laptop";
+    fs::set_permissions(site.own("cache"), fs::Permissions::from_mode(0o755)).unwrap();
+    site.deploy(&[("keep", "./app/run")]).unwrap();
+    assert_eq!(mode(&site, "cache"), 0o755);
+}
+
+#[test]
+fn an_upload_that_git_ignores_outlasts_a_clean_and_a_clone_at_the_same_path() {
+    let mut site = Site::new(&[("code", "1"), ("receipt", "only copy")]);
+    site.commit(&["app/code"]);
+    site.deploy(&[]).unwrap();
+    site.git(&["clean", "--force"]);
+    write(site.own("code"), "2");
+    assert_eq!(site.question(&[]), (Topic::MissingFile, "./app/receipt".into()));
+
+    site.commit(&["."]);
+    site.git(&["clone", ".", "../clone"]);
+    let [own, old, clone] = ["laptop", "old", "clone"].map(|it| site.home.path().join(it));
+    fs::rename(&own, old).and_then(|()| fs::rename(clone, &own)).unwrap();
+    site.deploy(&[]).unwrap();
+    assert_eq!(site.read(["code", "receipt"]), ["2", "only copy"]);
+}
+
+#[test]
+fn a_committed_file_follows_the_repository_after_a_take_over() {
+    let files = [("code", "1"), ("console", "1"), ("state", "1")];
+    let mut site = Site::new(&files);
+    site.commit(&["."]);
+    files.iter().for_each(|(name, text)| write(site.live(name), text));
+    write(site.own("state"), "the original's");
+    write(site.live("state"), "its last");
+    site.takes_over = true;
+    site.deploy(&[]).unwrap();
+
+    let checkout = Checkout::new(site.home.path().join("laptop")).id();
+    let plan = site.earlier.definition.as_mut().and_then(|it| it.stack.as_mut()?.plan.as_mut());
+    plan.unwrap().take_over = Some(TakeOver { checkout, at_ms: u64::MAX - 1 });
+    fs::remove_file(site.own("console")).unwrap();
+    write(site.own("code"), "2");
+    site.commit(&["app/code", "app/console"]);
+    site.deploy(&[]).unwrap();
+    assert_eq!(site.read(["code", "console", "state"]), ["2", "none", "its last"]);
+}
+
+#[test]
+fn a_place_follows_only_links_that_stay_in_the_volume() {
+    let site = Site::new(&[]);
+    write(site.live("release/public/page"), "1");
+    symlink("release", site.live("current")).unwrap();
+    symlink(site.home.path(), site.live("outside")).unwrap();
+    let volume = site.home.path().join("volume");
+    assert!(prepare_place(&volume, "project/app/current/public").unwrap());
+    assert!(!prepare_place(&volume, "project/app/outside").unwrap());
+    assert!(site.live("outside").symlink_metadata().is_err());
 }
 
 #[test]

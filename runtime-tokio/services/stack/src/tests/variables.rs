@@ -71,5 +71,6 @@ fn a_change_that_needs_a_deploy_or_empties_a_value_is_refused() {
     assert!(refusal("PORT", None, Some("82")).contains("only a deploy can check"));
     assert!(refusal("PASSWORD", None, None).contains("without a default"));
     assert!(refusal("PASSWROD", None, None).contains("there is no variable"));
+    assert!(refusal("SIZE", None, Some("9")).contains("add `--file`"));
     assert!(refusal("A", Some("db.env"), Some("1")).contains(".env, web.env"));
 }

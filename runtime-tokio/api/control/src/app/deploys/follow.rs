@@ -248,7 +248,7 @@ fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
     }
 }
 
-/// Says what has become of the changes that the release command of `deploy` has made to replicated data.
+/// Describes the outcome for the changes that the release command of `deploy` has made to replicated data.
 fn fate_of_changes(view: &View, deploy: &Deploy) -> String {
     let name = &deploy.definition.name;
     // The next deploy may have begun its own.

@@ -6,15 +6,15 @@
 
 use quorate_control::protocol::Failure;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::stack::DIRECTORIES;
 use quorate_stack::{Checkout, Options};
 
-const DIRECTORIES: &str = "directories";
 /// Number of directories and repositories that a stack remembers.
 const MAX_DIRECTORIES: usize = 16;
 
 pub(super) fn remember(checkout: &Checkout, options: &mut Options) {
     let known = options.entry(DIRECTORIES.to_owned()).or_default();
-    for own in [checkout.id()].into_iter().chain(checkout.repository_ids()) {
+    for own in [checkout.path_id()].into_iter().chain(checkout.repository_ids()) {
         if !known.contains(&own) {
             known.insert(0, own);
         }
@@ -32,7 +32,7 @@ pub(super) fn check(
     let name = &next.name;
     let Some(stack) = &earlier.stack else { return Ok(()) };
     let known = stack.options.get(DIRECTORIES).cloned().unwrap_or_default();
-    let is_known = known.contains(&checkout.id())
+    let is_known = known.contains(&checkout.path_id())
         || checkout.repository_ids().iter().any(|it| known.contains(it));
     let is_same = match earlier.http.as_ref().zip(next.http.as_ref()).filter(|_| names_host) {
         // Several projects can share a host name, each under its own path.

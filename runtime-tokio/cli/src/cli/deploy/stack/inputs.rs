@@ -53,6 +53,17 @@ impl Inputs {
         }
     }
 
+    /// Fails if one of the Compose files is missing. The cluster does not store them.
+    pub(super) fn check_files(&self, directory: &Path) -> Result<(), Failure> {
+        match self.values(FILES).find(|it| !directory.join(it).exists()) {
+            None => Ok(()),
+            Some(file) => Err(Failure::usage(format!(
+                "the last deploy used {file}, which is missing here: copy or commit it. To deploy without its \
+                 settings, give the other Compose files as arguments"
+            ))),
+        }
+    }
+
     /// An empty value has only withdrawn the earlier ones.
     fn values(&self, key: &str) -> impl Iterator<Item = &String> {
         self.0[key].iter().filter(|it| !it.is_empty())

@@ -88,7 +88,7 @@ impl Syncer {
         Ok(synced)
     }
 
-    /// Returns whether a writer may be waiting for a sync. Nothing else tells when one reaches the limit.
+    /// Returns whether a writer may be waiting for a sync. The kernel does not report when one reaches the limit.
     async fn has_writer(&mut self) -> Result<bool> {
         if self.pace.is_due(0) {
             return Ok(true);
@@ -163,7 +163,7 @@ impl FileSystem for Serving<'_> {
             }
             match self.syncer.has_writer().await {
                 Ok(false) if until < self.due => {}
-                // Nobody waits, so there is time to write everything to its place.
+                // No reply is waiting, so there is time for a full write-back.
                 Ok(false) => break Ok(Request::WriteBack),
                 found => break found.map(|_| Request::Commit),
             }

@@ -1,24 +1,15 @@
 //! Puts a deploy's questions to the user at a terminal, or else names the options that answer them.
 
-use std::path::PathBuf;
-
 use quorate_control::protocol::Failure;
-use quorate_core::apps::stack::plan::{Answer, Choice, Question, Topic};
+use quorate_core::apps::stack::plan::{Choice, Question, Topic};
 use quorate_platform::sys::{self, IsTerminal};
-use quorate_stack::Files;
 
-use super::{StackOptions, failure};
 use crate::cli::app::print::plain;
 use crate::cli::consent::prompt;
 use crate::cli::output::{Output, note};
 
-/// Adds the answers to the questions in a refusal to the command. Fails if there is none, or nobody to ask.
-pub(super) fn answer(
-    refusal: Failure,
-    paths: &mut Vec<PathBuf>,
-    options: &mut StackOptions,
-    out: &Output,
-) -> Result<(), Failure> {
+/// Returns the user's answers to the questions in a refusal. Fails if there is none, or nobody to ask.
+pub(super) fn answer(refusal: Failure, out: &Output) -> Result<Vec<Choice>, Failure> {
     let questions = refusal.questions();
     if questions.is_empty() || out.is_json() {
         return Err(refusal);
@@ -30,27 +21,16 @@ pub(super) fn answer(
         return Err(Failure { message, ..refusal });
     }
 
-    for question in &questions {
+    let answer = |question| {
         show(question, |number| format!("{number}. "));
-        let Choice { answer, values, .. } =
-            ask(question).ok_or_else(|| Failure::refused("cancelled; nothing was deployed"))?;
-        match answer {
-            Answer::TakeOver => options.take_over = true,
-            Answer::Pull => options.pull = true,
-            Answer::Replicate => options.replicate.extend(values),
-            Answer::Exclude => options.exclude.extend(values),
-            Answer::Without => options.without.extend(values),
-            Answer::Publish => options.publish.extend(values),
-            Answer::Overwrite => options.overwrite.extend(values),
-            Answer::Keep => options.keep.extend(values),
-            Answer::Web => options.web = values.into_iter().next(),
-            Answer::Files => {
-                let directory = Files::new(paths).map_err(failure)?.checkout.directory;
-                *paths = values.iter().map(|it| directory.join(it)).collect();
-            }
-        }
-    }
-    Ok(())
+        ask(question).ok_or_else(|| Failure::refused("cancelled; nothing was deployed"))
+    };
+    questions.iter().map(answer).collect()
+}
+
+/// Like [`answer`], for a definition, whose questions are all answered with `--without`. Returns its values.
+pub(super) fn answer_without(refusal: Failure, out: &Output) -> Result<Vec<String>, Failure> {
+    Ok(answer(refusal, out)?.into_iter().flat_map(|it| it.values).collect())
 }
 
 fn show(question: &Question, label: impl Fn(usize) -> String) {
