@@ -3,9 +3,10 @@
 
     PYTHONPATH=tests/harness run_projects.py BINARY DIRECTORY [NAME...]
 
-A project passes if it deploys with at most three answers, deploys again from a fresh clone with none, the ingress
+A project passes if it deploys, and deploys again from a fresh clone, with at most three answers in all, the ingress
 serves it before and after its primary is killed, and each writable mount has kept a marker or was named as
-"not replicated" by `deploy`. `docker` and `docker-compose` must be on the PATH.
+"not replicated" by `deploy`. The clone's only answer is `--name`, if it lacks the file that names the project.
+`docker` and `docker-compose` must be on the PATH.
 
 DIRECTORY has a directory for each project, which is only read, and `index.json`:
 
@@ -16,19 +17,20 @@ DIRECTORY has a directory for each project, which is only read, and `index.json`
     }
 
 `overrides` are further Compose files. `one_off` are the services that exit, if the file does not show it.
-`untracked` are the files that a clone lacks. These three are optional.
+`untracked` are the files that a clone lacks, which are never Compose files. These three are optional.
 `images` has the `VOLUME`s and the numeric user of each image, by its name after interpolation, or by
 PROJECT-SERVICE for a service that has only `build`.
 
 The Compose files stay unchanged. The results say where a copy of a project needed one of these:
 - an override for an image that is named by its digest, which no stand-in can have;
-- an override for `ulimits` that are above what this machine can grant;
+- an override for `ulimits` or `privileged`, if this machine cannot grant them;
 - a stand-in for a Dockerfile, whose steps would need the internet.
 """
 
 import hashlib
 import io
 import json
+import os
 import re
 import resource
 import secrets
@@ -50,6 +52,7 @@ PARALLEL_PROJECTS = 4
 MAX_ANSWERS = 3
 # Health checks with the default interval hold up each level of `depends_on` for half a minute.
 READY_TIMEOUT_S = 240
+HEALTH_INTERVAL_NS = 5_000_000_000
 # The ID of a user that a file gives by name.
 NAMED_USER = 999
 # Only a container's main process has these IDs, with or without `init`. Health checks do not, and so they pass.
@@ -61,6 +64,8 @@ for port in {ports}; do httpd -p $port -h /stand-in-site; done
 sleep 99999 &
 wait
 """
+# A project may mount a script of its own as the entry point, which must not run either.
+INTERPRETERS = ["/bin/sh", "/bin/bash", "/usr/bin/env"]
 # The arguments of both are pairs of a mount's path and its marker. They print the paths for which they succeed.
 WRITE = """while [ $# != 0 ]; do
     file=$1; [ -d "$1" ] && file=$1/$2
@@ -91,7 +96,7 @@ class Project:
     markers: dict[str, dict[str, str]] = field(default_factory=dict)
     sources: dict[str, dict[str, str]] = field(default_factory=dict)
     kept: int = 0
-    announced: list[str] = field(default_factory=list)
+    announced: set[str] = field(default_factory=set)
     only_root: list[str] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
 
@@ -110,14 +115,26 @@ class Project:
     def image_of(self, service: str) -> str:
         return str(self.services[service].get("image", f"{self.model['name']}-{service}"))
 
+    def awaited(self, condition: str) -> set[str]:
+        """Returns the services for which another waits with this condition."""
+        needs = (need for service in self.services.values() for need in service.get("depends_on", {}).items())
+        return {name for name, how in needs if how["condition"] == condition}
+
     def one_off(self) -> set[str]:
-        found = set(self.entry.get("one_off", []))
+        found = set(self.entry.get("one_off", [])) | self.awaited("service_completed_successfully")
         for name, service in self.services.items():
-            needs = service.get("depends_on", {})
-            found |= {other for other, how in needs.items() if how["condition"] == "service_completed_successfully"}
             if service.get("deploy", {}).get("restart_policy", {}).get("condition") == "none":
                 found.add(name)
         return found
+
+    def has_untracked_name(self) -> bool:
+        files = (self.directory / it for it in self.entry.get("untracked", []))
+        return any(it.is_file() and re.search(rb"(?m)^COMPOSE_PROJECT_NAME=", it.read_bytes()) for it in files)
+
+    def is_announced(self, service: str, path: str) -> bool:
+        """Returns whether `deploy` has said that a mount is not replicated."""
+        named = re.compile(rf"`{re.escape(service)}`.* {re.escape(path)}(?![\w/-])")
+        return any(named.search(line) for line in self.said.splitlines() if "not replicated" in line)
 
     def claims(self) -> set[str]:
         """Returns what no other project on the cluster may have at the same time."""
@@ -161,6 +178,11 @@ def is_grantable(ulimits: Json) -> bool:
     return True
 
 
+def has_all_capabilities() -> bool:
+    [mask] = re.findall(r"^CapBnd:\s*(\w+)", Path("/proc/self/status").read_text(), re.MULTILINE)
+    return int(mask, 16).bit_count() > int(Path("/proc/sys/kernel/cap_last_cap").read_text())
+
+
 def copy_project(name: str, entry: Json, source: Path, home: Path) -> Project:
     directory = home / name
     # Some projects need their directories' owners.
@@ -179,6 +201,9 @@ def copy_project(name: str, entry: Json, source: Path, home: Path) -> Project:
         if not is_grantable(settings.get("ulimits", {})):
             changes.append("ulimits: !reset {}")
             project.adaptations.add("ulimits")
+        if settings.get("privileged") and not has_all_capabilities():
+            changes.append("privileged: false")
+            project.adaptations.add("privileged")
         if changes:
             override += f"  {service}:\n" + "".join(f"    {change}\n" for change in changes)
         if build := settings.get("build"):
@@ -193,6 +218,7 @@ def copy_project(name: str, entry: Json, source: Path, home: Path) -> Project:
     git: list[str | Path] = ["git", "-C", directory, "-c", "user.name=test", "-c", "user.email=test@example.com"]
     run(*git, "init", "--quiet")
     run(*git, "add", "--force", "--", ".", *(f":(exclude){it}" for it in entry.get("untracked", [])))
+    run(*git, "add", "--force", "--", *files)
     run(*git, "commit", "--quiet", "--message", "Add the project")
     return project
 
@@ -215,15 +241,15 @@ def tar_of(files: dict[str, bytes]) -> bytes:
     return packed.getvalue()
 
 
-def replace_shell(image: Path, script: bytes) -> None:
-    """Adds a layer with /bin/sh, since Docker refuses a layer that has a path twice."""
+def add_programs(image: Path, programs: set[str], script: bytes) -> None:
+    """Adds them as a layer, since busybox has some, and Docker refuses a layer that has a path twice."""
     with tarfile.open(image) as archive:
         files = {it.name: file.read() for it in archive if (file := archive.extractfile(it))}
     [manifest] = json.loads(files["manifest.json"])
     config = json.loads(files[manifest["Config"]])
-    files["shell.tar"] = tar_of({"bin/sh": script})
-    manifest["Layers"].append("shell.tar")
-    config["rootfs"]["diff_ids"].append(f"sha256:{hashlib.sha256(files['shell.tar']).hexdigest()}")
+    files["programs.tar"] = tar_of({it.lstrip("/"): script for it in sorted(programs)})
+    manifest["Layers"].append("programs.tar")
+    config["rootfs"]["diff_ids"].append(f"sha256:{hashlib.sha256(files['programs.tar']).hexdigest()}")
     files[manifest["Config"]] = json.dumps(config).encode()
     files["manifest.json"] = json.dumps([manifest]).encode()
     image.write_bytes(tar_of(files))
@@ -244,10 +270,11 @@ def load_stand_ins(site: Site, projects: Sequence[Project], images: Json) -> Non
         owner = int(facts["user"].partition(":")[0] or 0)
         accounts = "root:x:0:0::/:\n"
         tags = set()
+        programs = set(INTERPRETERS)
         for project, name in users:
             service = project.services[name]
             tags.add(tag_of(image) + ("-base" if "build" in service else ""))
-            files |= dict.fromkeys(programs_of(service), script)
+            programs.update(programs_of(service))
             # A real image has the directories for its volumes, and a new volume takes their owner.
             files |= dict.fromkeys(it["target"] for it in service.get("volumes", []) if it["type"] == "volume")
             user = service.get("user", "root").partition(":")[0]
@@ -256,8 +283,11 @@ def load_stand_ins(site: Site, projects: Sequence[Project], images: Json) -> Non
                 owner = NAMED_USER
         files |= {"/etc/passwd": accounts.encode(), "/etc/group": b"root:x:0:\n"}
         config = {"Entrypoint": ["/stand-in"], "User": facts["user"], "Volumes": {it: {} for it in facts["volumes"]}}
+        # Such a file relies on the image's `HEALTHCHECK`.
+        if any(name in it.awaited("service_healthy") and "healthcheck" not in it.services[name] for it, name in users):
+            config["Healthcheck"] = {"Test": ["CMD", "/stand-in"], "Interval": HEALTH_INTERVAL_NS}
         archive = write_busybox_image(site.lan.home / "image.tar", sorted(tags), config, files, owner)
-        replace_shell(archive, script)
+        add_programs(archive, programs, script)
         site.load_image(1, archive)
 
 
@@ -275,8 +305,10 @@ def answer(project: Project, question: str) -> list[str]:
     choices = [shlex.split(it) for it in re.findall(r"^  `([^`]+)`", question, re.MULTILINE)]
     if choices[0][0] == "--web":
         return ["--web", project.entry["web"]]
-    # A path that already has files here is the machine's own, such as /tmp.
-    return next((it for it in choices if it[0] == "--exclude"), choices[0])
+    # An absolute path that already has files here is the machine's own, such as /tmp. Anything else is to be kept.
+    exclusions = [it for it in choices if it[0] == "--exclude"]
+    of_machine = [it for it in exclusions if it[1].startswith("/")]
+    return (of_machine + [it for it in choices if it not in exclusions] + exclusions)[0]
 
 
 def deploy(site: Site, project: Project) -> None:
@@ -291,9 +323,15 @@ def deploy(site: Site, project: Project) -> None:
     project.said = done.stdout + done.stderr
     print(f"\n== {project.name}: quorate {' '.join(words)}\n{project.said}", flush=True)
 
-    clone = project.directory.with_name(f"{project.name}-clone")
+    clone = project.directory.with_name("clones") / project.name
     run("git", "clone", "--quiet", project.directory, clone)
-    said = site.must(1, "deploy", *project.files, "--name", project.app, cwd=clone)
+    # Without the file that names the project, `deploy` takes the clone for another one.
+    naming = ["--name", project.app] if project.has_untracked_name() else []
+    if naming:
+        project.answers.append(" ".join(naming))
+    if len(project.answers) > MAX_ANSWERS:
+        raise Failure(f"it needs the answers {project.answers}")
+    said = site.must(1, "deploy", *project.files, *naming, cwd=clone)
     print(f"\n== {project.name}, from a fresh clone\n{said}", flush=True)
     check_serving(project, 1)
 
@@ -309,7 +347,10 @@ def write_markers(site: Site, project: Project) -> None:
         raise Failure(f"there is no container of {sorted(missing)}")
     for service, container in containers.items():
         project.sources[service] = writable_mounts(container)
-        markers = {path: f"marker-{secrets.token_hex(8)}" for path in project.sources[service]}
+        # These may be this machine's own directories, such as /tmp, in which a marker would be left behind.
+        announced = {path for path in project.sources[service] if project.is_announced(service, path)}
+        project.announced |= {f"{service}:{path}" for path in announced}
+        markers = {path: f"marker-{secrets.token_hex(8)}" for path in project.sources[service].keys() - announced}
         if not markers:
             continue
         project.markers[service] = markers
@@ -333,17 +374,13 @@ def check_markers(site: Site, project: Project) -> None:
     containers = site.containers(machine, project.app)
     if missing := project.services.keys() - containers.keys():
         raise Failure(f"after the failover, there is no container of {sorted(missing)}")
-    warnings = [line for line in project.said.splitlines() if "not replicated" in line]
     for service, markers in project.markers.items():
         found = site.mark(machine, containers[service], READ, markers, "0")
         sources = writable_mounts(containers[service])
         for path in markers:
-            named = re.compile(rf"`{re.escape(service)}`.* {re.escape(path)}(?![\w/-])")
             # The machines share one disk, so a marker at the same source has not been replicated.
             if path in found and sources.get(path) != project.sources[service][path]:
                 project.kept += 1
-            elif any(named.search(line) for line in warnings):
-                project.announced.append(f"{service}:{path}")
             else:
                 project.faults.append(f"{service}:{path} has lost its data without a warning")
 
@@ -400,7 +437,7 @@ def summary(project: Project) -> str:
     parts = [f"{project.name}: {'FAILED' if project.faults else 'ok'}", f"{project.kept} mounts kept"]
     lists = {
         "answers": project.answers,
-        "not replicated, as announced": project.announced,
+        "not replicated, as announced": sorted(project.announced),
         "only root can write": sorted(set(project.only_root)),
         "needed": sorted(project.adaptations),
         "faults": [it.splitlines()[0][:100] for it in project.faults],
@@ -422,6 +459,9 @@ def main() -> int:
     with lan("stacks-projects") as machines:
         home = machines.home / "projects"
         home.mkdir()
+        # Some projects keep their data in the user's home directory.
+        os.environ["HOME"] = str(machines.home / "user")
+        Path.home().mkdir()
         projects = [copy_project(name, index[name], source, home) for name in names]
         site = Site(machines, binary, "docker")
         for batch in batches(projects):
