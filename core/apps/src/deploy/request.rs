@@ -296,8 +296,8 @@ pub fn rollback_target<'a>(
     };
 
     // A version on trial has not become the one that the data belongs to.
-    let is_tried = Trial::of(view, &target.name).is_none();
-    let stacks = app.definition.stack.as_ref().zip(target.stack.as_ref()).filter(|_| is_tried);
+    let working = Trial::of(view, &target.name).map_or(&app.definition, |it| &it.update.previous);
+    let stacks = working.stack.as_ref().zip(target.stack.as_ref());
     match stacks.and_then(|(current, earlier)| current.plan.as_ref()?.displaced_by(earlier)) {
         Some(mount) => Err(Refusal::OtherData(mount.clone())),
         None => Ok(target),

@@ -16,6 +16,7 @@ use super::plan::{Question, Topic};
 
 mod record;
 
+use record::Upload;
 pub use record::{Delivered, Displaced, Entry, Permissions, Record, Source};
 
 /// The description of a directory.
@@ -139,6 +140,7 @@ impl<'a> Delivery<'a> {
             this.compare_delivered(path, last, volume)?;
         }
         this.displace_databases(volume)?;
+        this.undo_uploads(volume)?;
 
         let wanted = this.wanted(volume);
         for (path, entry) in &version.files {
@@ -185,6 +187,7 @@ impl<'a> Delivery<'a> {
                 Step::SetPermissions(entry) => volume.set_permissions(path, entry),
             }?;
         }
+        self.record.uploads.retain(|it| self.returns_to.is_none_or(|last| it.number <= last));
         self.record.finish(&self.version.id, self.changes, self.conflicts.is_empty());
         volume.write_record(&self.record)
     }
@@ -309,9 +312,36 @@ impl<'a> Delivery<'a> {
     fn displace_databases<V: Volume>(&mut self, volume: &V) -> Result<(), V::Error> {
         for database in self.version.databases.iter().filter(|_| self.version.is_deploy) {
             for path in COMPANIONS.iter().chain(&[""]).map(|it| format!("{database}{it}")) {
-                if self.found(&path, volume)?.is_some() && !volume.is_empty(&path)? {
+                let has_copy = self.found(&path, volume)?.is_some() && !volume.is_empty(&path)?;
+                if has_copy {
                     self.vacate(&path, true);
                 }
+                self.record.add_upload(path, has_copy);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a returning version the databases that it had. Only a failed deploy returns past an upload, because
+    /// the plan refuses such a rollback.
+    fn undo_uploads<V: Volume>(&mut self, volume: &V) -> Result<(), V::Error> {
+        let mut first = BTreeMap::new();
+        for upload in self.record.uploads.iter().filter(|it| self.is_later(it.number)) {
+            // A repeated attempt has only displaced the previous one's files.
+            first.entry(upload.path.clone()).or_insert(upload.clone());
+        }
+
+        for (path, Upload { number, has_copy, .. }) in first {
+            let copy = format!("{REPLACED}/{number}/{path}");
+            // The copy has not been made yet, or an interrupted delivery has already moved it back.
+            if has_copy && volume.describe(&copy)?.is_none() {
+                continue;
+            }
+            if self.found(&path, volume)?.is_some() {
+                self.vacate(&path, true);
+            }
+            if has_copy {
+                self.steps.push((path, Step::Restore(copy)));
             }
         }
         Ok(())

@@ -229,7 +229,7 @@ impl Plan {
         Some((format!("{key}{rest}"), data))
     }
 
-    /// Returns a mount at which a service would find other data under `earlier` than it has now. Only a deploy
+    /// Returns a mount or a database at which a service would find other data under `earlier` than it has now. Only a deploy
     /// can ask about that, so a rollback is refused.
     #[must_use]
     pub fn displaced_by(&self, earlier: &Stack) -> Option<&String> {
@@ -239,7 +239,13 @@ impl Plan {
             None => data.copy.is_some() && !earlier.data.iter().any(|it| is_within(key, it)),
         };
         let mut written = self.mounted().filter(|(_, it)| it.is_written);
-        written.find_map(|(key, data)| data.mounts.iter().find(|it| is_displaced(key, data, it)))
+        let mount = written
+            .find_map(|(key, data)| data.mounts.iter().find(|it| is_displaced(key, data, it)));
+
+        // A version that returns gets back the databases that later uploads have replaced.
+        let had = |path: &String| earlier.plan.as_ref()?.databases.get(path);
+        let uploaded = self.databases.iter().find(|(path, hash)| had(path) != Some(hash));
+        mount.or(uploaded.map(|(path, _)| path))
     }
 
     /// Returns the mounted entry that has the place `key` in it, or is that place.

@@ -131,6 +131,16 @@ pub struct Displaced {
     pub(super) number: u64,
 }
 
+/// A path of a database that a delivery has replaced as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Upload {
+    pub(super) path: String,
+    /// That delivery.
+    pub(super) number: u64,
+    /// Whether the volume had something there, which was set aside.
+    pub(super) has_copy: bool,
+}
+
 /// The deliveries to one volume. Without it every file counts as a service's, which loses nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -143,6 +153,9 @@ pub struct Record {
     pub(super) files: BTreeMap<String, Delivered>,
     /// The changes of a delivery that has begun, so that they are not taken for the work of a service.
     pending: BTreeMap<String, Option<Delivered>>,
+    /// The uploads of the recent deliveries, the earliest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) uploads: Vec<Upload>,
 }
 
 impl Record {
@@ -162,6 +175,12 @@ impl Record {
 
     pub(super) fn number_of(&self, id: &str) -> Option<u64> {
         self.versions.iter().find(|(it, _)| it == id).map(|(_, number)| *number)
+    }
+
+    pub(super) fn add_upload(&mut self, path: String, has_copy: bool) {
+        let oldest = self.versions.last().map_or(0, |(_, number)| *number);
+        self.uploads.retain(|it| it.number > oldest);
+        self.uploads.push(Upload { path, number: self.number, has_copy });
     }
 
     pub(super) fn begin(&mut self, changes: BTreeMap<String, Option<Delivered>>) {

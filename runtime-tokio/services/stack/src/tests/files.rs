@@ -219,6 +219,11 @@ fn a_database_is_uploaded_only_by_name_once_and_whole() {
     assert_eq!(site.question(&[]), (Topic::Database, "./app/shop.db".into()));
     site.deploy(&[("overwrite", "./app/shop.db")]).unwrap();
     assert_eq!(site.read(["shop.db", "shop.db-wal"]), [&changed, "none"]);
+
+    // That deploy fails, after its service has opened the database.
+    write(site.live("shop.db-shm"), "index");
+    site.roll_back(1);
+    assert_eq!(site.read(["shop.db", "shop.db-wal", "shop.db-shm"]), [SQLITE, "orders", "none"]);
 }
 
 #[test]
