@@ -261,6 +261,17 @@ impl Users {
         Ok(())
     }
 
+    /// Enables authentication, with `root` as the user [`ROOT`]. If it is enabled already, nothing
+    /// changes, so a repeated import does not undo a new password.
+    pub fn require_logins(&mut self, mut root: User) {
+        if self.is_enabled {
+            return;
+        }
+        root.roles.insert(ROOT.into());
+        self.users.insert(ROOT.into(), root);
+        self.apply(Change::Enable).expect("the root user has the root role");
+    }
+
     fn user(&mut self, name: &str) -> Result<&mut User, Error> {
         self.users.get_mut(name).ok_or(Error::UserNotFound)
     }

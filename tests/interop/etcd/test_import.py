@@ -1,12 +1,14 @@
 """Follows the migration guide: copies a running etcd, and moves its clients."""
 
+import os
 import re
 import signal
 import subprocess
 import threading
+from unittest import mock
 
 from quorate_harness import ROOT
-from servers import Case, Node, b64, eventually
+from servers import Case, Node, b64, etcdctl, eventually
 
 GUIDE = ROOT / "docs/guides/etcd.md"
 
@@ -73,6 +75,23 @@ class Import(Case):
         self.assertIn("--replace", raised.exception.stderr)
         self.node.run("reg", "import", "--from", self.url, "--once", "--replace")
         self.assertEqual(self.node.gateway().items(), self.source.items())
+
+    def test_the_copy_of_an_etcd_with_logins_requires_them(self) -> None:
+        self.source.put("door", "4711")
+        for user in ("root", "ada"):
+            etcdctl(self.etcd, "user", "add", f"{user}:{user}-word")
+            etcdctl(self.etcd, "user", "grant-role", user, "root")
+        etcdctl(self.etcd, "auth", "enable")
+        command = ["reg", "import", "--from", self.url, "--once", "--user"]
+        with mock.patch.dict(os.environ, QUORATE_ETCD_PASSWORD="ada-word"):
+            self.fails(4, "`--user root`", self.node, *command, "ada")
+        self.assertIsNone(self.node.json("cluster", "status")["cluster"])
+
+        with mock.patch.dict(os.environ, QUORATE_ETCD_PASSWORD="root-word"):
+            self.node.run(*command, "root")
+        self.refused(3, "user name is empty", self.node.gateway().items)
+        self.assertEqual(etcdctl(self.node, "--user", "root:root-word", "get", "door"), "door\n4711\n")
+        etcdctl(self.node, "--user", "root:root-word", "user", "add", "ada:new")
 
     def test_a_value_above_the_limit_is_named(self):
         self.etcd.kill()

@@ -90,3 +90,14 @@ fn no_altered_token_is_valid() {
         }
     }
 }
+
+#[test]
+fn requiring_logins_adds_a_root_user_only_once() {
+    let mut users = Users::default();
+    users.require_logins(user(1));
+    assert!(users.is_enabled && users.rights(ROOT).unwrap().is_root);
+
+    let before = users.clone();
+    users.require_logins(user(2));
+    assert_eq!(users, before);
+}

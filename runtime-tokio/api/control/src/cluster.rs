@@ -31,6 +31,7 @@ pub(crate) mod external;
 #[doc(hidden)]
 pub mod incomplete;
 mod leadership;
+mod logins;
 mod nested;
 mod ranges;
 pub mod split;
@@ -294,6 +295,9 @@ async fn execute_unchecked(
             let items = items.into_iter().map(Item::from).collect();
             let deleted = deleted.into_iter().map(|key| key.0.into()).collect();
             ranges::execute(&cluster, me, kv::Command::Import { items, deleted }).await
+        }
+        Ask::RequireLogins { password_hash } => {
+            logins::require(&cluster, password_hash, failed).await
         }
         Ask::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
         Ask::Limits(limits) => ranges::limits(&cluster, me, limits, &hosted.etcd).await,

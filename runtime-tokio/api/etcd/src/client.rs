@@ -69,6 +69,16 @@ fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
+/// Returns the hash under which a user's password is stored. It blocks for a tenth of a second.
+///
+/// # Errors
+///
+/// Fails if the system has no random numbers for the salt.
+pub fn hash_password(password: &str) -> Result<String, Status> {
+    let cost = crate::options::Options::default().bcrypt_cost;
+    bcrypt::hash(password, cost).map_err(|error| Status::internal(error.to_string()))
+}
+
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> Result<SendRequest<Body>, Status> {

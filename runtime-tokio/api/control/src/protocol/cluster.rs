@@ -144,6 +144,11 @@ pub enum Ask {
     },
     /// Revokes every lease with a chosen id.
     RevokeChosen,
+    /// Makes etcd clients log in, and adds the user `root` with this bcrypt hash. Does nothing if
+    /// they must log in already.
+    RequireLogins {
+        password_hash: String,
+    },
     /// Creates an empty cluster at the highest feature level, with revisions far above `revision`.
     /// It begins with the mark of `import`.
     InitAbove {
@@ -231,6 +236,9 @@ impl Ask {
             Ask::Grant { .. } | Ask::KeepAlive { .. } => (change(), ANY_REGISTRY),
             Ask::MarkImport { step, .. } => {
                 (change().audited("import from etcd", &format!("{step:?}")), NO_IMPORTS)
+            }
+            Ask::RequireLogins { .. } => {
+                (change().audited("enable etcd authentication", "for an import"), NO_IMPORTS)
             }
             Ask::RevokeChosen => (change().audited("revoke imported leases", ""), NO_IMPORTS),
             Ask::InitAbove { .. } => {

@@ -3,7 +3,8 @@
 //! Keys keep their revisions, so a client's compare-and-swap still works after it has moved. etcd does
 //! not report renewals, so a copied lease is renewed here for as long as it exists there.
 //!
-//! The registry is marked as incomplete from before the first change until after the last.
+//! The registry is marked as incomplete from before the first change until after the last. If etcd
+//! requires logins, so does the registry before it has the first key.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -77,12 +78,20 @@ pub(in crate::cli) async fn run(
     let mut source = Source::connect(import).await?;
     let revision = source.revision().await?;
     source.check_whole().await?;
+    let root_password_hash = source.root_password_hash().await?;
     let id = secret().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     let progress = prepare(&mut node, id, revision, replace).await?;
     let (leases, listed_at, batch, batch_bytes, changes) = Default::default();
     let mut importer =
         Importer { id, source, node, leases, listed_at, batch, batch_bytes, progress, changes };
     let copied = async {
+        if let Some(password_hash) = root_password_hash {
+            importer.node.ask(Ask::RequireLogins { password_hash }, TIMEOUT).await?;
+            note(
+                "etcd requires logins, and so does the copy. `root` keeps its password: add the \
+                 other users and roles with `etcdctl` once the keys are copied",
+            );
+        }
         importer.copy().await?;
         mark(&mut importer.node, id, ImportStep::Copied).await?;
         importer.report("copied", "keys", output)?;

@@ -8,9 +8,10 @@ use quorate_control::protocol::{Code, Failure};
 use quorate_etcd::TlsFiles;
 use quorate_etcd::client::{self, Client, Responses, Status, Target};
 use quorate_etcd::proto::{
-    Empty, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse, StatusResponse, WatchCreateRequest,
+    AuthStatusResponse, Empty, LeaseLeasesResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, RangeRequest, RangeResponse, StatusResponse, WatchCreateRequest,
 };
+use quorate_etcd_admin::users::ROOT;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::etcd::{EtcdUrl, Import};
@@ -133,6 +134,36 @@ impl Source {
             Some(why) => Err(Failure::refused(format!("in the source, {why}"))),
             None => Ok(()),
         }
+    }
+
+    /// Returns the hash of the password of `root` if the source requires logins. Refuses another
+    /// user then: etcd reveals no password, and the copy needs a user who can add the others.
+    pub(super) async fn root_password_hash(&mut self) -> Result<Option<String>, Failure> {
+        let has_credentials = self.target.user.is_some()
+            || self.target.tls.as_ref().is_some_and(|tls| tls.certificate.is_some());
+        let ask = async |client: &Client| {
+            let path = "/etcdserverpb.Auth/AuthStatus";
+            match client.call::<AuthStatusResponse>(path, &Empty {}).await {
+                Ok(status) => Ok(status.enabled),
+                Err(it) if it.code() == client::Code::PermissionDenied => Ok(true),
+                // etcd 3.4 lacks this method.
+                Err(it) if it.code() == client::Code::Unimplemented => Ok(has_credentials),
+                Err(it) => Err(it),
+            }
+        };
+        if !self.retry(ask).await? {
+            return Ok(None);
+        }
+
+        let Some((_, password)) = self.target.user.as_ref().filter(|(name, _)| name == ROOT) else {
+            return Err(Failure::refused(
+                "etcd requires logins, so the copy must too: import with `--user root`, who keeps \
+                 its password, or migrate with a snapshot, which has all users and roles",
+            ));
+        };
+        client::hash_password(password)
+            .map(Some)
+            .map_err(|it| Failure::failed(it.message().to_owned()))
     }
 
     pub(super) async fn page(
