@@ -155,9 +155,18 @@ class CommandLine(Case):
         read = ["etcdctl", "--endpoints", member.url, "get", "a", "--keys-only", "--rev"]
         eventually(lambda: b"compacted" in attempt(*read, revisions[0]).stderr, 60 + TIMEOUT_S)
         run(*read, revisions[-3])
-        member.stop()
-        serving(member.start())
-        eventually(lambda: "kept for 15 min" in run(BINARY, "--data", member.data, "reg", "limits"))
+
+    def test_a_retention_of_zero_keeps_everything_and_is_the_default(self) -> None:
+        member = self.servers.add(Member)
+
+        def check(age: str, *flags: str) -> None:
+            serving(member.start(*flags))
+            eventually(lambda: f"kept for {age}" in run(BINARY, "--data", member.data, "reg", "limits"))
+            member.stop()
+
+        check("3650 days", "--auto-compaction-retention=0")
+        check("2 h", "--auto-compaction-retention=2")
+        check("3650 days")
 
     def test_the_log_level_and_the_interval_of_progress_reports_apply(self):
         member = self.servers.add(Member)

@@ -103,6 +103,15 @@ class Users(Case):
         follower = self.servers.cluster(3)[2]
         self.assertEqual(transcript(follower.url), transcript(self.servers.etcd().url))
 
+    def test_an_unused_login_lasts_five_minutes_by_default(self) -> None:
+        (member,) = self.servers.members(1, "--bcrypt-cost=4")
+        etcdctl(member, "user", "add", "root:word")
+        etcdctl(member, "user", "grant-role", "root", "root")
+        etcdctl(member, "auth", "enable")
+        token = member.gateway().call("auth/authenticate", name="root", password="word")["token"]
+        # The token's second part is its deadline, in milliseconds.
+        self.assertAlmostEqual(int(token.split(".")[1]) / 1000 - time.time(), 300, delta=TIMEOUT_S)
+
     def test_a_login_lasts_while_it_is_used(self) -> None:
         (member,) = self.servers.members(1, "--auth-token-ttl=3", "--bcrypt-cost=4")
         enable(member)

@@ -32,7 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RECONNECT_MS: u64 = 1_900;
 /// The intervals that a new member has to start, before `doctor` warns.
 const START_SAMPLES: u64 = 3;
-/// The history's age limit while revisions are counted instead: ten years.
+/// The history's age limit if its age does not matter: ten years.
 const UNLIMITED_AGE_MS: u64 = 3_650 * 86_400_000;
 /// How often a few revisions are worth a compaction, since their values may be large.
 const COMPACTION_INTERVAL: Duration = Duration::from_mins(1);
@@ -165,11 +165,8 @@ pub(crate) async fn apply_limits(
     let bytes = backend.options.quota_bytes.filter(|bytes| *bytes != quota.bytes);
     let history_ms = backend.options.retention.map(|retention| match retention {
         Retention::Period(period) => period.as_millis() as u64,
-        Retention::Revisions(_) => UNLIMITED_AGE_MS,
+        Retention::All | Retention::Revisions(_) => UNLIMITED_AGE_MS,
     });
-    // Without the flags nobody counts revisions, so the age must bound the history again.
-    let is_abandoned = backend.options.peer.is_some() && quota.history_ms == UNLIMITED_AGE_MS;
-    let history_ms = history_ms.or(is_abandoned.then(|| kv::Quota::default().history_ms));
     let history_ms = history_ms.filter(|ms| *ms != quota.history_ms);
     if is_leader(backend) && (bytes.is_some() || history_ms.is_some()) {
         let set = kv::Command::SetQuota { bytes, history_bytes: None, history_ms };

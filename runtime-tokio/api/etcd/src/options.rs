@@ -14,8 +14,8 @@ use crate::url::Url;
 /// The memory of a call apart from its messages, in bytes.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
 
-/// The default of [`Options::login_idle_limit`].
-const LOGIN_IDLE_LIMIT: Duration = Duration::from_hours(12);
+/// The default of [`Options::login_idle_limit`], as in etcd.
+const LOGIN_IDLE_LIMIT: Duration = Duration::from_mins(5);
 
 /// A member's identity among its peers.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +71,8 @@ pub struct Endpoint {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Retention {
+    /// Every revision, until a client compacts it or the history reaches its limit in bytes.
+    All,
     /// The revisions of this period.
     Period(Duration),
     /// This many revisions.
@@ -109,7 +111,7 @@ pub struct Options {
     pub progress_interval: Duration,
     /// The cost of new password hashes.
     pub bcrypt_cost: u32,
-    /// The time without use after which a login ends. By default it is 12 hours.
+    /// The time without use after which a login ends. By default it is 5 minutes.
     pub login_idle_limit: Option<Duration>,
     /// The time after which a login ends even if it is in use. It replaces the idle limit.
     pub login_lifetime: Option<Duration>,

@@ -252,7 +252,7 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
     }
     let streams = flags.number("max-concurrent-streams")?.filter(|count| *count > 0);
     options.max_streams = streams.and_then(|count| u32::try_from(count).ok());
-    options.retention = retention(flags)?;
+    options.retention = Some(retention(flags)?);
     for name in ["experimental-watch-progress-notify-interval", "watch-progress-notify-interval"] {
         // etcd's YAML file has it in nanoseconds.
         let parse = |text: &str| match text.parse() {
@@ -292,15 +292,14 @@ fn set_logins(flags: &Flags, options: &mut Options) -> Result<(), Failure> {
     Ok(())
 }
 
-fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
-    let Some(text) = flags.text("auto-compaction-retention") else { return Ok(None) };
-    let default_ms = quorate_runtime_tokio::node::cluster::kv::Quota::default().history_ms;
-    let default = Retention::Period(Duration::from_millis(default_ms));
+/// As in etcd, the default is 0, which turns the automatic compaction off.
+fn retention(flags: &Flags) -> Result<Retention, Failure> {
+    let text = flags.text("auto-compaction-retention").unwrap_or("0");
     let invalid = |expected| {
         Failure::usage(format!("--auto-compaction-retention `{text}`: expected {expected}"))
     };
     let retention = match (flags.text("auto-compaction-mode"), text.parse::<u32>()) {
-        (_, Ok(0)) => default,
+        (_, Ok(0)) => Retention::All,
         (Some("revision"), count) => {
             Retention::Revisions(count.map_err(|_| invalid("a number of revisions"))?.into())
         }
@@ -310,7 +309,7 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
         (None | Some("periodic"), Err(_)) => {
             let period = parse_go_duration(text);
             match period.map_err(|_| invalid("hours, or a time such as 30m"))? {
-                Duration::ZERO => default,
+                Duration::ZERO => Retention::All,
                 period => Retention::Period(period),
             }
         }
@@ -318,7 +317,7 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
             return Err(Failure::usage("--auto-compaction-mode must be `periodic` or `revision`"));
         }
     };
-    Ok(Some(retention))
+    Ok(retention)
 }
 
 /// Returns the names and peer URLs of `--initial-cluster`.
