@@ -89,8 +89,7 @@ async fn write(
             _ if missing.contains(&item) => {
                 let message = format!(
                     "`{}` refers to a blob whose data is neither in this store nor on a connected \
-                     member. An export contains only blob references: connect a member that has \
-                     the data, or restore a backup",
+                     member: connect a member that has the data, or restore a backup",
                     String::from_utf8_lossy(key)
                 );
                 Failure::refused(message)

@@ -58,8 +58,6 @@ pub(super) struct Output {
     once: bool,
     /// Whether a watch has finished its initial state, so that further replies are changes.
     live: bool,
-    /// The number of blob references printed; `None` if they are not counted.
-    references: Option<usize>,
 }
 
 /// The kind of output that the current request produces, which affects formatting.
@@ -94,18 +92,7 @@ impl Output {
             txn_succeeded: true,
             once: false,
             live: false,
-            references: None,
         }
-    }
-
-    /// Returns a JSON output that counts the blob references it prints.
-    pub(super) fn for_export() -> Output {
-        Output { references: Some(0), ..Output::new(true) }
-    }
-
-    /// Returns the number of blob references that an export has printed.
-    pub(super) fn references(&self) -> usize {
-        self.references.unwrap_or(0)
     }
 
     /// Makes a watch print only the next change and then exit.
@@ -204,9 +191,6 @@ impl Output {
             return Ok(true);
         }
         if let Reply::Lines { text, .. } = reply {
-            if let Some(references) = &mut self.references {
-                *references += quorate_rows::count_references(text);
-            }
             // The node has already formatted these lines.
             let written = self.out.write_all(text);
             return self.written(written);

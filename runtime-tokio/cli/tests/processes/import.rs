@@ -130,6 +130,21 @@ fn a_counter_is_brought_to_its_value_and_a_set_gains_its_members() {
 }
 
 #[test]
+fn an_export_includes_the_data_of_blobs() {
+    let (from, to) = (TestNode::new(), TestNode::new());
+    let novel = "a \"long\" story\n".repeat(20_000);
+    from.run_with(&["put", "novel", "-"], novel.as_bytes()).ok();
+    from.run_with(&["put", "scan", "-"], &vec![0xff; 400_000]).ok();
+    from.run(&["put", "title", "short"]).ok();
+    let exported = from.run(&["export"]).ok();
+    assert_eq!(exported.lines().count(), 3);
+
+    to.run_with(&["import", "-"], exported.as_bytes()).ok();
+    assert!(to.run(&["get", "novel"]).ok() == novel, "the value has changed");
+    assert!(to.run(&["export"]).ok() == exported, "the copy has other values");
+}
+
+#[test]
 fn values_that_grow_in_json_come_back() {
     let (from, to) = (TestNode::new(), TestNode::new());
     for (key, byte) in [("zeros", 0), ("binary", 0xff)] {

@@ -59,8 +59,8 @@ async fn a_blob_is_readable_on_every_node_and_by_range() {
     assert_eq!((ada.terminate(), ben.terminate()), (0, 0));
     assert!(value(&ben, &["film"]) == film);
     let export = ada.run(&["export"]);
-    assert!(export.err.contains("does not contain them"), "{export:?}");
-    let (export, stranger) = (export.ok(), TestNode::new());
+    assert!(export.code == 4 && export.err.contains("`film`: it is too large"), "{export:?}");
+    let (export, stranger) = (export.out, TestNode::new());
     let refused = stranger.run_with(&["import", "-"], export.as_bytes()).refused(4);
     assert!(refused.contains("`film` refers to a blob"), "{refused}");
     stranger.run(&["get", "film"]).refused(3);

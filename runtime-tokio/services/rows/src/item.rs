@@ -10,7 +10,7 @@ use crate::fields::Fields;
 use quorate_control::protocol::{Blob, ValueDoc};
 
 /// Maximum size of a row's value in bytes, because it is sent to the node in one piece.
-const MAX_VALUE_BYTES: usize = 8 << 20;
+pub const MAX_VALUE_BYTES: usize = 8 << 20;
 /// Number of set members per entry, chosen so that members of the maximum size fit.
 const SET_PIECE: usize = MAX_BODY_BYTES / (2 * MAX_KEY_BYTES + 16);
 

@@ -28,7 +28,7 @@ use table::Table;
 
 pub use batch::{Batch, End};
 pub use export::count_references;
-pub use item::{Item, Wanted};
+pub use item::{Item, MAX_VALUE_BYTES, Wanted};
 
 /// A row: the number of its first line, and either the items to write or an error message.
 pub type Row = (u64, Result<Vec<Item>, String>);
