@@ -66,6 +66,8 @@ jobs:
         # A release is built from nothing.
         if: github.ref_type != 'tag'
       - run: runtime-tokio/packaging/make.py --arch amd64 arm64 --only archive sbom
+        env:
+          QUORATE_RELEASE_KEY: ${{ vars.RELEASE_KEY }}
       - name: Test the binaries and their packages
         run: |
           as_root() { sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" "$@"; }
@@ -113,6 +115,12 @@ jobs:
         env:
           SIGNING_KEY: ${{ secrets.SIGNING_KEY }}
         run: gpg --batch --import <<<"$SIGNING_KEY"
+      - name: Check that the binaries trust the signing key
+        env:
+          RELEASE_KEY: ${{ vars.RELEASE_KEY }}
+        run: |
+          base64 --decode <<<"${RELEASE_KEY:?set the repository variable RELEASE_KEY}" >"$RUNNER_TEMP/key.gpg"
+          echo probe | gpg --batch --sign | gpgv --keyring "$RUNNER_TEMP/key.gpg"
       - name: Keep the last two releases in the repositories, for rollbacks
         run: |
           mkdir site

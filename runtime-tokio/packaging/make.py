@@ -106,6 +106,14 @@ def build(architecture: str) -> Path:
     return Path(folder) / target / "dist/quorate"
 
 
+def public_key(name: str) -> str:
+    """Returns a key of the GnuPG keyring in base64, as the binary and the install script have it."""
+    with tempfile.TemporaryDirectory() as scratch:
+        file = Path(scratch) / "key"
+        run("gpg", "--output", file, "--export-options=export-minimal", "--export", name)
+        return base64.b64encode(file.read_bytes()).decode()
+
+
 def architecture_of(binary: Path) -> str:
     """Reads the architecture from the ELF header."""
     with binary.open("rb") as file:
@@ -383,13 +391,13 @@ def formula(release: Release, _: Path) -> list[Path]:
     source = release.out / f"quorate-{release.version}-source.tar.gz"
     run("git", "archive", f"--prefix=quorate-{release.version}/", f"--output={source}", "HEAD")
     values = {"summary": SUMMARY.capitalize(), "version": release.version, "sha": digest(source)}
+    values["key"] = public_key(release.key) if release.key else ""
     return [source, release.write("quorate.rb", render("quorate.rb", url=str(release.url), **values).encode())]
 
 
-def installer(release: Release, scratch: Path) -> list[Path]:
+def installer(release: Release, _: Path) -> list[Path]:
     """Writes the install script, with the public key in it."""
-    run("gpg", "--output", scratch / "key", "--export-options=export-minimal", "--export", str(release.key))
-    key = base64.encodebytes((scratch / "key").read_bytes()).decode().strip()
+    key = public_key(str(release.key))
     script = render("install.sh", version=release.version, url=release.url or "", key=key)
     return [release.write("install.sh", script.encode())]
 
@@ -496,6 +504,8 @@ def main() -> None:
     if options.sign:
         # Fail before the long compilation.
         run("gpg", "--batch", "--list-secret-keys", options.sign)
+        # The binary verifies the releases that it installs on servers with this key.
+        os.environ["QUORATE_RELEASE_KEY"] = public_key(options.sign)
     native = next((name for name, machine in MACHINES.items() if machine == platform.machine()), "amd64")
     paths = options.binary or [build(architecture) for architecture in dict.fromkeys(options.arch or [native])]
     binaries = {architecture_of(path): path.resolve() for path in paths}

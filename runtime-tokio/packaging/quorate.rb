@@ -6,8 +6,11 @@ class Quorate < Formula
   license any_of: ["MIT", "Apache-2.0"]
 
   depends_on "rust" => :build
+  # `quorate setup --release` verifies signatures with gpgv.
+  depends_on "gnupg"
 
   def install
+    ENV["QUORATE_RELEASE_KEY"] = "@KEY@"
     system "cargo", "install", *std_cargo_args(path: "runtime-tokio/cli")
     generate_completions_from_executable(bin/"quorate", "completions")
   end

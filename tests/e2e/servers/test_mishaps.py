@@ -5,10 +5,11 @@ import os
 import shutil
 import subprocess
 import tarfile
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from quorate_harness import ROOT, require, until
+from quorate_harness import ROOT, require, run, until
 from quorate_harness.terminal import Terminal
 from servers_case import BINARY, ERRORS, ServersCase, prepare
 from servers_site import UNITS
@@ -51,14 +52,31 @@ class Mishaps(ServersCase):
         (release / "SHA256SUMS").write_text(f"{digest}  {name}\n")
         return release
 
+    def sign(self, release: Path, publisher: str) -> Path:
+        """Signs the checksums with a new key, and returns the file with its public part."""
+        home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        gpg = [require("gpg", "gnupg"), "--homedir", home, "--batch", "--yes", "--armor", "--passphrase", ""]
+        run(*gpg, "--quick-generate-key", publisher, "rsa2048", "sign", "never")
+        run(*gpg, "--detach-sign", release / "SHA256SUMS")
+        key = self.servers.laptop / f"{publisher}.asc"
+        key.write_text(run(*gpg, "--export"))
+        run("gpgconf", "--homedir", home, "--kill", "gpg-agent")
+        return key
+
     def test_a_dockerfile_from_a_laptop_without_an_engine(self) -> None:
         servers = self.start(1, 1)
         release = self.write_release(BINARY)
         sums = (release / "SHA256SUMS").read_text()
         (release / "SHA256SUMS").write_text("0" * 64 + sums[64:])
-        self.assertIn("does not match its checksum", self.refusal("setup", "root@s1", "--release", release))
+        setup: list[str | Path] = ["setup", "root@s1", "--release", release]
+        first = self.sign(release, "first")
+        self.assertIn("--release-key", self.refusal(*setup))
+        self.assertIn("does not match its checksum", self.refusal(*setup, "--release-key", first))
         (release / "SHA256SUMS").write_text(sums)
-        self.quorate("setup", "root@s1", "--release", release)
+        self.assertIn("no valid signature", self.refusal(*setup, "--release-key", first))
+        second = self.sign(release, "second")
+        self.assertIn("no valid signature", self.refusal(*setup, "--release-key", first))
+        self.quorate(*setup, "--release-key", second)
         project = servers.laptop / "a $ite" / "site"
         project.mkdir(parents=True)
         (project / "Dockerfile").write_text(DOCKERFILE)

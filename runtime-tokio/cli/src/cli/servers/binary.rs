@@ -29,6 +29,9 @@ pub(in crate::cli) struct Source {
     /// Take each server's binary from the release in this directory, or at this HTTPS address
     #[arg(long, value_name = "URL", conflicts_with = "binary")]
     release: Option<String>,
+    /// The public key that has signed the release [default: the one built into this binary]
+    #[arg(long, value_name = "FILE", requires = "release")]
+    release_key: Option<PathBuf>,
 }
 
 pub(super) enum Binary {
@@ -62,7 +65,7 @@ fn numbers(version: &str) -> Vec<u32> {
 impl Binary {
     pub(super) fn open(source: &Source) -> Result<Binary, Failure> {
         if let Some(location) = &source.release {
-            return Release::open(location).map(Binary::Release);
+            return Release::open(location, source.release_key.as_deref()).map(Binary::Release);
         }
         let own = || {
             std::env::current_exe()

@@ -10,6 +10,7 @@ mod machine;
 mod release;
 mod removal;
 mod setup;
+mod signature;
 mod upgrade;
 
 use clap::{Args, Subcommand};

@@ -1,4 +1,4 @@
-//! Takes the binaries for the servers from the archives of a release.
+//! Takes the binaries for the servers from the archives of a release, whose checksums must be signed.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,9 +11,11 @@ use quorate_control::protocol::Failure;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
+use super::signature;
 use crate::cli::input::unreadable;
 
 const SUMS: &str = "SHA256SUMS";
+const SIGNATURE: &str = "SHA256SUMS.asc";
 
 pub(super) struct Release {
     /// An HTTPS address, or a directory.
@@ -24,17 +26,21 @@ pub(super) struct Release {
 }
 
 impl Release {
-    pub(super) fn open(location: &str) -> Result<Release, Failure> {
-        // The checksums come from the same place as the archives, so that place must be authentic.
+    /// `key_file` has the key that must have signed it, in place of this build's own.
+    pub(super) fn open(location: &str, key_file: Option<&Path>) -> Result<Release, Failure> {
+        // A signature does not keep the network from substituting an earlier release.
         if location.contains("://") && !location.starts_with("https://") {
             return Err(Failure::usage("`--release` needs an HTTPS address, or a directory"));
         }
+        let key = signature::trusted_key(key_file)?;
         let work = tempfile::tempdir().map_err(|error| {
             Failure::failed(format!("cannot create a temporary directory: {error}. Set TMPDIR"))
         })?;
         let location = location.trim_end_matches('/').to_owned();
         let path = fetch(&location, SUMS, work.path())?;
         let sums = fs::read_to_string(&path).map_err(|it| unreadable(&path, &it))?;
+        let signature = fetch(&location, SIGNATURE, work.path())?;
+        signature::verify(&key, sums.as_bytes(), &signature, work.path())?;
         Ok(Release { location, sums, work: Mutex::new(work) })
     }
 
