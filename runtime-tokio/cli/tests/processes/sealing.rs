@@ -173,3 +173,17 @@ async fn a_pruned_encrypted_store_is_readable_with_its_keys() {
         assert_eq!(leaks(&node.data), [""; 0]);
     }
 }
+
+#[tokio::test]
+async fn a_new_store_is_encrypted_if_the_main_store_is() {
+    let ada = TestNode::up();
+    ada.run(&["store", "create", "before"]).ok();
+    ada.run(&["store", "seal"]).ok();
+    ada.run(&["store", "create", "after"]).ok();
+    for (store, is_encrypted) in [("before", false), ("after", true)] {
+        let status = || ada.run(&["--store", store, "--json", "store", "status"]);
+        ada.until("the store is served", |_| status().code == 0).await;
+        let status: Json = serde_json::from_str(&status().ok()).unwrap();
+        assert_eq!(status["sealing"].is_object(), is_encrypted, "{store}: {status}");
+    }
+}

@@ -244,10 +244,11 @@ impl StoreReconciler {
     }
 
     /// Creates and declares a store. The directory is created first, so a creator that does not
-    /// find it knows that it was lost.
+    /// find it knows that it was lost. The store is encrypted if the main store is.
     pub(super) async fn make(&mut self, declared: &Declared) -> Result<Node, StoresError> {
         let (keys, path) = (self.node.unlocked(), directory(&self.home, declared));
         self.check_open_files()?;
+        let sealing = self.node.sealing().await?;
         let at = path.clone();
         let data = blocking(&path, move || DataDir::create_secondary(&at, keys)).await?;
         if let Err(error) = declared::declare(&self.node, declared).await {
@@ -260,6 +261,10 @@ impl StoreReconciler {
         }
         self.remember(declared)?;
         let node = self.start_node(declared, data, Opening::Found).await?;
+        // This precedes the invitations, so no other member can write before it.
+        if let Some(sealing) = sealing {
+            node.write(vec![Change::Seal { newcomers: sealing.newcomers }]).await?;
+        }
         self.reconcile().await;
         Ok(node)
     }

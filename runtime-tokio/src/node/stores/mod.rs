@@ -242,7 +242,7 @@ impl Stores {
     }
 
     /// Creates a store for all members, or only for the nodes in `only_for`. This node is always a
-    /// member.
+    /// member. If the main store is encrypted, the new one is too, with the same policy for new members.
     ///
     /// # Errors
     ///

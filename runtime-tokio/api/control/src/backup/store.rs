@@ -76,11 +76,13 @@ pub(super) async fn open(
 pub(super) async fn begin(source: &Source<'_>, name: &str, target: &Hosted) -> Result<(), Failure> {
     // A full restore marks the main store even if an incomplete backup does not contain it.
     let contents = part(source, name).map(|part| &part.contents);
-    if let Ok(&Contents::Store { newcomers_read_all: Some(all), .. }) = contents
-        && target.node.sealing().await.map_err(node_failure)?.is_none()
-    {
+    if let Ok(&Contents::Store { newcomers_read_all: Some(all), .. }) = contents {
         let newcomers = if all { Newcomers::ReadAll } else { Newcomers::ReadFromNow };
-        write(target, vec![Change::Seal { newcomers }]).await?;
+        // A new store has inherited the main store's policy, which may differ from the original's.
+        let sealing = target.node.sealing().await.map_err(node_failure)?;
+        if sealing.is_none_or(|it| it.newcomers != newcomers) {
+            write(target, vec![Change::Seal { newcomers }]).await?;
+        }
     }
     half_restored::mark(target).await
 }
