@@ -189,6 +189,30 @@ impl Node {
         Ok(())
     }
 
+    /// Returns whether a mirror of the store would get plaintext: the store is not encrypted, or still
+    /// has writes from before it was. It may read the whole log.
+    #[doc(hidden)]
+    pub async fn has_plaintext(&self) -> Result<bool, NodeError> {
+        /// Number of entries that are in memory at a time.
+        const PAGE: usize = 128;
+        let read = |machine: &Machine| {
+            let store = machine.store().filter(|store| store.sealing().is_some())?;
+            let entries = store.chains().iter().flat_map(|chain| chain.held_from(1));
+            Some(entries.map(|(_, meta)| meta.position).collect::<Vec<u64>>())
+        };
+        let Some(mut positions) = self.query(read).await? else { return Ok(true) };
+
+        // Plaintext is usually at the start of the log.
+        positions.sort_unstable();
+        for page in positions.chunks(PAGE) {
+            let entries = self.load(page.to_vec()).await?;
+            if entries.iter().any(|entry| entry.ops().iter().any(|op| !op.is_public())) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the connected mirrors that may still serve an expelled key, each with whether it runs
     /// a version that cannot learn of expulsions.
     #[doc(hidden)]

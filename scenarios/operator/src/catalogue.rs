@@ -186,7 +186,7 @@ pub const CASUAL: &[&str] = &[
     "mirror trust @id",
     "mirror token @id",
     "mirror use @b1@10.0.0.4:4470",
-    "mirror use @b1@10.0.0.4:4470 --all-stores",
+    "mirror use @b1@10.0.0.4:4470 --all-stores --plaintext",
     "mirror list",
     "mirror renew",
     "mirror audit",

@@ -179,6 +179,7 @@ async fn recover_from_mirror(world: &World) {
     let token = world.must(mirror, &format!("mirror token {}", world.id(owner))).await.stdout;
     let by_token = format!("mirror use {}", token.trim());
     let by_address = format!("mirror use {}@{}:4470", world.id(mirror), address(mirror));
+    world.must(owner, "store seal").await;
     for line in ["put colour green", &by_token, &by_address, "mirror renew", "sync", "doctor"] {
         world.must(owner, line).await;
     }

@@ -9,7 +9,9 @@ use crate::world::{World, address, insist};
 /// Has `owner` use the mirror. A host forgets its mirrors with its disk, so this is repeated.
 pub async fn connect(world: &World, owner: Host) {
     world.run(REMOTE, &format!("mirror trust {}", world.id(owner))).await;
-    world.run(owner, &format!("mirror use @b1@{}:4470 --all-stores", address(REMOTE))).await;
+    world
+        .run(owner, &format!("mirror use @b1@{}:4470 --all-stores --plaintext", address(REMOTE)))
+        .await;
 }
 
 /// The remedy for a mirror that waits for lost members to report a removal.

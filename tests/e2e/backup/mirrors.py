@@ -88,7 +88,6 @@ class Drill:
         self.owner.run("store", "seal", "--newcomers-read", "all")
         for store in STORES[1:]:
             self.owner.run("store", "create", store)
-            self.owner.run("--store", store, "store", "seal", "--newcomers-read", "all")
         for store in STORES:
             self.put(store, "note", MARKER + store.encode())
             self.put(store, "scan", MARKER * 200_000)
@@ -243,7 +242,7 @@ def from_a_backup(drill: Drill) -> None:
     assert f"keeps its blobs in {backup}".encode() in refusal, refusal
     mirror.start(*TERMS, "--bucket", str(backup), subcommand="mirror serve")
     assert grants_of(mirror) == grants, (grants_of(mirror), grants)
-    assert b"revoked" in stranger.attempt("mirror", "use", revoked).stderr
+    assert b"revoked" in stranger.attempt("mirror", "use", revoked, "--plaintext").stderr
     newcomer.start()
     newcomer.run("join", ticket)
     drill.read_everything(newcomer)

@@ -72,7 +72,7 @@ def backups_and_mirrors(site: Site, _: Console, inspector: Inspector) -> None:
     mirror = Node(site.ada.binary, site.home / "mirror", "--quota", "1GB")
     node = Node(site.ada.binary, site.home / "edge", "--backup", f"{site.home}/backups/")
     with mirror.start(subcommand="mirror serve"), node.start():
-        node.run("mirror", "use", mirror.text("mirror", "token", node.id))
+        node.run("mirror", "use", mirror.text("mirror", "token", node.id), "--stores", "main", "--plaintext")
         with site.console(f"http://{node.http}/") as console:
             console.go("Backups")
             console.press("Back up now")

@@ -116,7 +116,7 @@ class Site:
         for store in STORES:
             self.do(first, "--store", store, "put", "blob", "-", input=self.blob)
         for node in self.nodes:
-            self.do(self.owner, "mirror", "use", node.text("mirror", "token", self.owner.id))
+            self.do(self.owner, "mirror", "use", node.text("mirror", "token", self.owner.id), "--plaintext")
             self.do(node, "service", "register", "db", "--port", node.http.split(":")[1], "--id", node.data.name)
         self.write()
         self.on_all(lambda node: self.do(node, "backup", "create", self.root / f"{node.data.name}.backup"))

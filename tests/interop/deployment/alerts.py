@@ -220,7 +220,7 @@ def mirrors(lab: Lab) -> None:
     mirror, ada = lab.start("mirror", "--config", lab.home / "mirror.toml"), lab.start("ada")
     token = mirror.text("mirror", "token", ada.id, "--quota", "32MB")
     lab.monitor()
-    lab.provoke("QuorateMirrorFullyReserved", lambda: ada.run("mirror", "use", token))
+    lab.provoke("QuorateMirrorFullyReserved", lambda: ada.run("mirror", "use", token, "--plaintext"))
 
     def write() -> None:
         for _ in range(10):

@@ -99,9 +99,9 @@ pub(super) async fn answer(
             let shared_by = shared_by(mirror, node).await?;
             vec![MirrorAnswer::TakenBack { node: node.to_string(), stores, shared_by }]
         }
-        MirrorAsk::Use { mirror: named, priority, stores, all_stores } => {
+        MirrorAsk::Use { mirror: named, priority, stores, all_stores, plaintext } => {
             let selection = stores::selection(hosted, &stores, all_stores)?;
-            let id = start_using(hosted, mirror, &named, (priority, selection)).await?;
+            let id = start_using(hosted, mirror, &named, (priority, selection), plaintext).await?;
             await_receipts(hosted, mirror, id).await?;
             annotate_problems(hosted, sides(mirror, Some(id)).await?).await?
         }
@@ -365,6 +365,7 @@ async fn start_using(
     mirror: &Mirror,
     named: &str,
     (priority, selection): (u8, Option<Selection>),
+    allows_plaintext: bool,
 ) -> Result<NodeId, Failure> {
     let (id, address, token) = match named.parse::<Signed>() {
         Ok(signed) => {
@@ -396,7 +397,11 @@ async fn start_using(
     let saved = mirror.look(saved).await?;
     bug!(mirror_token_is_dropped => let saved = None);
     let token = token.or(saved);
-    recovery::rejoin(hosted, id, &address).await?;
+    let selection = selection.unwrap_or(stores::default_selection(mirror, id).await?);
+    let is_recovering = recovery::rejoin(hosted, id, &address).await?;
+    if !(allows_plaintext || is_recovering) {
+        stores::check_encrypted(hosted, &selection).await?;
+    }
     let query = move |machine: &Machine| {
         machine.sides().any(|side| side.using.mirror == id) || machine.sides().count() < MAX_MIRRORS
     };
@@ -419,9 +424,7 @@ async fn start_using(
     }
     let using = Using { mirror: id, address, token, priority, leaving: false };
     mirror.command(Command::Use(Box::new(using))).await?;
-    if let Some(stores) = selection {
-        mirror.command(Command::Select { mirror: id, stores }).await?;
-    }
+    mirror.command(Command::Select { mirror: id, stores: selection }).await?;
     Ok(id)
 }
 

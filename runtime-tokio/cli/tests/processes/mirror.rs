@@ -25,11 +25,11 @@ pub(crate) fn serve(node: &mut TestNode, terms: &[&str]) {
     });
 }
 
-/// Makes `mirror` trust `owner`, and makes `owner` use the mirror.
+/// Makes `mirror` trust `owner`, and makes `owner` use the mirror, with stores that are not encrypted.
 pub(crate) fn use_mirror(owner: &TestNode, mirror: &TestNode) {
     mirror.run(&["mirror", "trust", &owner.id]).ok();
     let at = format!("{}@{}", mirror.id, mirror.listens());
-    owner.run(&["mirror", "use", &at]).ok();
+    owner.run(&["mirror", "use", &at, "--plaintext"]).ok();
 }
 
 /// Returns the disk usage in bytes of each directory in `path`.
@@ -165,7 +165,7 @@ async fn reads_after_a_restart_wait_for_the_mirror_with_a_timeout() {
     let listed = ada.run(&["mirror", "list"]).ok();
     assert!(listed.contains("removed from the store"), "{listed}");
     ada.run(&["put", "colour", "blue"]).ok();
-    ada.run(&["mirror", "use", &format!("{}@{}", mirror.id, mirror.listens())]).ok();
+    ada.run(&["mirror", "use", &format!("{}@{}", mirror.id, mirror.listens()), "--plaintext"]).ok();
     ada.until("it has all again", |_| ada.run(&["sync", &mirror.id]).code == 0).await;
     let listed = ada.run(&["mirror", "list"]).ok();
     assert!(!listed.contains("removed"), "{listed}");
@@ -225,9 +225,9 @@ async fn a_mirror_stays_within_its_quota_whatever_is_offered() {
     owners[0].run_with(&["import", "-", "--value", "value"], much.as_bytes()).ok();
     owners.iter().for_each(|owner| drop(mirror.run(&["mirror", "trust", &owner.id]).ok()));
     let at = format!("{}@{}", mirror.id, mirror.listens());
-    owners[0].run(&["mirror", "use", &at]).ok();
-    owners[1].run(&["mirror", "use", &at]).ok();
-    let refused = owners[2].run(&["mirror", "use", &at]).refused(4);
+    owners[0].run(&["mirror", "use", &at, "--plaintext"]).ok();
+    owners[1].run(&["mirror", "use", &at, "--plaintext"]).ok();
+    let refused = owners[2].run(&["mirror", "use", &at, "--plaintext"]).refused(4);
     assert!(refused.contains("all its space is reserved"), "{refused}");
     let mirrored = mirror.data.join("mirrored");
     let stored_bytes = || {
@@ -327,7 +327,7 @@ async fn a_mirror_token_can_be_revoked() {
         token.trim().to_owned()
     };
     let token = issue_token(&mirror);
-    owner.run(&["mirror", "use", &token]).ok();
+    owner.run(&["mirror", "use", &token, "--plaintext"]).ok();
     let listed = mirror.run(&["mirror", "token", "--list"]).ok();
     assert!(listed.starts_with(&owner.id) && listed.contains("20.0 MB, until 20"), "{listed}");
 
@@ -346,9 +346,9 @@ async fn a_mirror_token_can_be_revoked() {
     assert_eq!(stdout, format!("deleted {}\n", &store[..10]));
     mirror.kill();
     serve(&mut mirror, &[]);
-    let refused = owner.run(&["mirror", "use", &token]).refused(4);
+    let refused = owner.run(&["mirror", "use", &token, "--plaintext"]).refused(4);
     assert!(refused.contains("was revoked"), "{refused}");
-    owner.run(&["mirror", "use", &issue_token(&mirror)]).ok();
+    owner.run(&["mirror", "use", &issue_token(&mirror), "--plaintext"]).ok();
 
     // A trusted owner also uploads its store again.
     mirror.run(&["mirror", "trust", &owner.id]).ok();
@@ -386,7 +386,7 @@ async fn the_only_member_gets_a_deleted_secondary_store_back_from_its_mirror() {
     owner.run(&["store", "create", "vault"]).ok();
     mirror.run(&["mirror", "trust", &owner.id]).ok();
     let at = format!("{}@{}", mirror.id, mirror.listens());
-    owner.run(&["mirror", "use", &at, "--all-stores"]).ok();
+    owner.run(&["mirror", "use", &at, "--all-stores", "--plaintext"]).ok();
     owner.run(&["--store", "vault", "put", "key", "value"]).ok();
     let has_it = |_: &_| owner.run(&["--store", "vault", "sync", &mirror.id]).code == 0;
     owner.until("the mirror has it", has_it).await;
@@ -397,6 +397,33 @@ async fn the_only_member_gets_a_deleted_secondary_store_back_from_its_mirror() {
     owner.until("the key is back", is_back).await;
     let writes = |_: &_| owner.run(&["--store", "vault", "put", "key", "new"]).code == 0;
     owner.until("it accepts writes", writes).await;
+}
+
+#[tokio::test]
+async fn a_mirror_gets_every_store_and_no_plaintext_by_default() {
+    let (ada, ben, mut mirror) = (TestNode::up(), TestNode::up(), TestNode::new());
+    serve(&mut mirror, &[]);
+    let at = format!("{}@{}", mirror.id, mirror.listens());
+    for owner in [&ada, &ben] {
+        mirror.run(&["mirror", "trust", &owner.id]).ok();
+        let refused = owner.run(&["mirror", "use", &at]).refused(4);
+        assert!(refused.contains("`main` is not encrypted"), "{refused}");
+    }
+
+    // Encrypting a store does not hide its earlier writes.
+    ben.run(&["put", "pin", "4711"]).ok();
+    ben.run(&["store", "seal"]).ok();
+    let refused = ben.run(&["mirror", "use", &at]).refused(4);
+    assert!(refused.contains("from before it was encrypted"), "{refused}");
+    assert!(accounted_bytes(&mirror).is_empty());
+
+    ada.run(&["store", "seal"]).ok();
+    ada.run(&["put", "pin", "4711"]).ok();
+    ada.run(&["mirror", "use", &at]).ok();
+    ada.run(&["store", "create", "vault"]).ok();
+    until(&ada, &["--store", "vault", "put", "pin", "0815"], "").await;
+    until(&ada, &["--store", "vault", "sync", &mirror.id], "in sync").await;
+    assert_eq!(accounted_bytes(&mirror).len(), 2);
 }
 
 async fn until_expelled(member: &TestNode, removed: &TestNode) {
@@ -419,7 +446,7 @@ async fn a_mirror_does_not_serve_a_secondary_store_to_its_removed_creator() {
     until(&creator, &["store", "create", "vault"], "").await;
     use_mirror(&owner, &mirror);
     let at = format!("{}@{}", mirror.id, mirror.listens());
-    owner.run(&["mirror", "use", &at, "--all-stores"]).ok();
+    owner.run(&["mirror", "use", &at, "--all-stores", "--plaintext"]).ok();
     let mirror_id = mirror.id.clone();
     let sync = ["--store", "vault", "sync", &mirror_id];
     until(&creator, &sync, "in sync").await;
@@ -454,7 +481,7 @@ async fn a_mirror_that_awaits_lost_members_is_reported_and_still_returns_the_sto
     }
     for owner in [&survivor, &creator] {
         use_mirror(owner, &mirror);
-        owner.run(&["mirror", "use", &at, "--all-stores"]).ok();
+        owner.run(&["mirror", "use", &at, "--all-stores", "--plaintext"]).ok();
         until(owner, &["sync"], "in sync").await;
     }
     creator.kill();
@@ -527,7 +554,7 @@ async fn accounting_matches_the_disk_after_a_kill_at_any_moment() {
         serve(&mut mirror, &terms);
         assert!(write.unwrap().wait().unwrap().success());
         leave.unwrap().wait().unwrap();
-        let again = leaves.run(&["mirror", "use", &at]);
+        let again = leaves.run(&["mirror", "use", &at, "--plaintext"]);
         assert_eq!(again.code, 0, "{again:?}");
         mirror
             .until("the books equal the disk", |_| {

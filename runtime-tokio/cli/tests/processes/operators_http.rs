@@ -45,7 +45,9 @@ fn a_mirrors_operator_sees_what_it_holds_and_deletes_it() {
     });
     owner.run(&["put", "a", "1"]).ok();
     mirror.run(&["mirror", "trust", &owner.id]).ok();
-    owner.run(&["mirror", "use", &format!("{}@{}", mirror.id, mirror.listens())]).ok();
+    owner
+        .run(&["mirror", "use", &format!("{}@{}", mirror.id, mirror.listens()), "--plaintext"])
+        .ok();
     let http = mirror.http();
     let send =
         |method: &str, path: &str| request(&http, method, &format!("/v1/mirror{path}"), &[], "");

@@ -60,11 +60,16 @@ pub(crate) async fn serve(hosted: &Hosted) {
 }
 
 /// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
-pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Result<(), Failure> {
-    bug!(empty_owner_keeps_its_new_store => return Ok(()));
+/// Returns whether the store is yet to come from the mirror.
+pub(super) async fn rejoin(
+    hosted: &Hosted,
+    mirror: NodeId,
+    address: &str,
+) -> Result<bool, Failure> {
+    bug!(empty_owner_keeps_its_new_store => return Ok(false));
     let status = hosted.node.quick_status().await?;
     let is_new = status.node.held == 0;
-    let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(()) };
+    let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(false) };
     let ask = async {
         let stream = joining.streams().open(&format!("{address}/{ROOM}"), mirror).await?;
         lines::read::<Vec<Founding>>(&mut BufReader::new(stream.take(MAX_BYTES))).await
@@ -74,12 +79,12 @@ pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Re
         // An earlier version has no such endpoint.
         Err(error) => {
             debug!(%error, "cannot ask a mirror for this node's earlier stores");
-            return Ok(());
+            return Ok(false);
         }
     };
     if let Some(founding) = status.founding.filter(|it| it.founder != hosted.node.id()) {
         if owned.is_empty() || owned.contains(&founding) {
-            return Ok(());
+            return Ok(!owned.is_empty());
         }
         let message = "the mirror has an earlier store of this key, but this data directory was created for \
             another store. To recover the earlier one, start in an empty directory that contains only `identity.key`";
@@ -90,6 +95,7 @@ pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Re
             Contact { node: mirror, address: replica_address(address, &founding.store()) };
         Ticket { founding, contacts: vec![contact], invitation: Invitation::default() }
     };
+    let has_this_store = status.founding.is_some_and(|it| owned.contains(&it));
     let mut tickets: Vec<Ticket> =
         owned.into_iter().filter(|it| Some(*it) != status.founding).map(ticket).collect();
     if tickets.len() > 1 {
@@ -102,11 +108,11 @@ pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Re
         );
         return Err(Failure::refused(message));
     }
-    let Some(ticket) = tickets.pop() else { return Ok(()) };
+    let Some(ticket) = tickets.pop() else { return Ok(has_this_store) };
     match hosted.node.join(ticket).await {
         Ok(store) => info!(%store, "recovering this node's store from its mirror"),
         Err(NodeError::Join(JoinError::AlreadyJoined)) => {}
         Err(error) => return Err(node_failure(error)),
     }
-    Ok(())
+    Ok(true)
 }

@@ -49,6 +49,51 @@ pub(super) fn selection(
     Ok((all || !named.is_empty()).then_some(selection))
 }
 
+/// Returns the stores that the mirror `id` is to keep if `mirror use` names none: those that it keeps
+/// already, or all if it is new.
+pub(super) async fn default_selection(mirror: &Mirror, id: NodeId) -> Result<Selection, Failure> {
+    let earlier = move |machine: &Machine| {
+        let is_used = machine.sides().any(|side| side.using.mirror == id && !side.using.leaving);
+        is_used.then(|| machine.selection(&id))
+    };
+    let all = Selection { all: true, named: BTreeMap::new() };
+    Ok(mirror.look(earlier).await?.unwrap_or(all))
+}
+
+/// Fails if a mirror could read anything in the main store, or in those of `selection`.
+pub(super) async fn check_encrypted(hosted: &Hosted, selection: &Selection) -> Result<(), Failure> {
+    let mut stores = vec![(FIRST.to_owned(), hosted.node.clone())];
+    for kept in hosted.stores.as_ref().map_or_default(Stores::kept) {
+        if selection.contains(&kept.declared.founding.store()) {
+            let name = kept.declared.name;
+            let opened = kept.opened.map_err(|why| {
+                Failure::refused(format!(
+                    "cannot check that the store `{name}` is encrypted: {why}"
+                ))
+            })?;
+            stores.push((name, opened.node));
+        }
+    }
+
+    for (name, node) in stores {
+        if !node.has_plaintext().await? {
+            continue;
+        }
+        let message = match node.sealing().await? {
+            Some(_) => format!(
+                "the store `{name}` has writes from before it was encrypted, which the mirror could \
+                 read: allow that with `--plaintext`, or move the data to a new, encrypted store"
+            ),
+            None => format!(
+                "the store `{name}` is not encrypted, so the mirror could read it: run `quorate \
+                 --store {name} store seal` first, or allow that with `--plaintext`"
+            ),
+        };
+        return Err(Failure::refused(message));
+    }
+    Ok(())
+}
+
 /// Returns the IDs of the open stores that `selection` includes.
 pub(super) fn selected(hosted: &Hosted, selection: &Selection) -> Vec<Hash> {
     let kept = hosted.stores.as_ref().map_or_default(Stores::kept);

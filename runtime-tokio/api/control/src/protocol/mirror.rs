@@ -41,11 +41,14 @@ pub enum MirrorAsk {
         mirror: String,
         priority: u8,
         /// The secondary stores to mirror, as `NAME` or `NAME=PRIORITY`. If this and `all_stores` are
-        /// unset, the earlier choice stays.
+        /// unset, the earlier choice stays, and a new mirror gets all.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         stores: Vec<String>,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         all_stores: bool,
+        /// Whether the mirror may get data that is not encrypted.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        plaintext: bool,
     },
     /// Lists the mirrors that this node uses.
     List,

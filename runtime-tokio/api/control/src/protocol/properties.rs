@@ -134,6 +134,7 @@ mod tests {
                 priority: 0,
                 stores: Vec::new(),
                 all_stores: false,
+                plaintext: false,
             },
         };
         let revoke = TokenAsk::Revoke { id: "qrt_1a2b3c4d_secret".into() };

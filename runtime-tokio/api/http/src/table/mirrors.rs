@@ -47,12 +47,15 @@ struct UseMirror {
     mirror: String,
     #[serde(default)]
     priority: u8,
-    /// The secondary stores to mirror, as `NAME` or `NAME=PRIORITY`. By default, the earlier choice.
+    /// The secondary stores to mirror, as `NAME` or `NAME=PRIORITY`. By default, the earlier choice, or else all.
     #[serde(default)]
     stores: Vec<String>,
     /// Whether to mirror all stores, including future ones.
     #[serde(default)]
     all_stores: bool,
+    /// Whether the mirror may get data that is not encrypted.
+    #[serde(default)]
+    plaintext: bool,
 }
 
 /// One of this store's mirrors.
@@ -143,8 +146,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/v1/mirrors", "useMirror", Owner)
         .summary("Replicate this node's store to a mirror")
         .lists(|it| {
-            let UseMirror { mirror: named, priority, stores, all_stores } = it.body()?;
-            Ok(mirror(MirrorAsk::Use { mirror: named, priority, stores, all_stores }))
+            let UseMirror { mirror: named, priority, stores, all_stores, plaintext } = it.body()?;
+            Ok(mirror(MirrorAsk::Use { mirror: named, priority, stores, all_stores, plaintext }))
         })
         .accepts(of::<UseMirror>)
         .returns(of::<SideDoc>)

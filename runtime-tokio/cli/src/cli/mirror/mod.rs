@@ -71,7 +71,7 @@ pub(super) enum MirrorCommand {
         #[arg(value_name = "FOLDER")]
         folder: std::path::PathBuf,
     },
-    /// Replicate this node's main store, its blobs and any chosen stores to a mirror
+    /// Replicate this node's encrypted stores and their blobs to a mirror
     Use {
         /// A mirror token, or the mirror's address as ID@HOST:PORT
         #[arg(value_name = "MIRROR")]
@@ -81,12 +81,15 @@ pub(super) enum MirrorCommand {
         #[arg(long, default_value_t = 0)]
         priority: u8,
         /// The other stores to replicate, each with an optional priority; `main` alone selects none
-        /// [default: as before]
+        /// [default: as before, or all for a new mirror]
         #[arg(long, value_name = "NAME[=PRIORITY]", value_delimiter = ',')]
         stores: Vec<String>,
         /// Replicate all stores, including future ones
         #[arg(long)]
         all_stores: bool,
+        /// Let the mirror read the stores, or the earlier writes, that are not encrypted
+        #[arg(long)]
+        plaintext: bool,
     },
     /// List the mirrors that host this node's store
     List,
@@ -148,8 +151,8 @@ pub(super) async fn run(
             let lifetime_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
             MirrorAsk::Token { node, quota_bytes: quota, lifetime_ms }
         }
-        MirrorCommand::Use { mirror, priority, stores, all_stores } => {
-            MirrorAsk::Use { mirror, priority, stores, all_stores }
+        MirrorCommand::Use { mirror, priority, stores, all_stores, plaintext } => {
+            MirrorAsk::Use { mirror, priority, stores, all_stores, plaintext }
         }
         MirrorCommand::Backup { folder } => MirrorAsk::Backup { folder: backup_folder(&folder)? },
         MirrorCommand::List => MirrorAsk::List,
