@@ -1,7 +1,7 @@
 //! Counts each request, and composes its entry of the access log.
 //!
 //! An entry has only the parts of a request that are listed here. Credentials travel in the query, in
-//! other headers and in the body, and none of those is read.
+//! other headers and in the body, and none of those is read. Those in a path are [masked].
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::Shared;
 use crate::headers::Sender;
+use crate::masking::masked;
 use crate::routes::Route;
 
 /// Maximum length of each text from the client in an entry, in bytes.
@@ -149,6 +150,7 @@ impl Drop for Visit {
         let Some(request) = &self.request else { return };
         let has_left =
             (!self.is_complete).then_some("the client has left before the end of the response");
+        let path = masked(request.uri.path());
         self.traffic.log.push(&Entry {
             time_ms: wall().0,
             sequence: request.sequence,
@@ -156,7 +158,7 @@ impl Drop for Visit {
             method: text(request.method.as_str().as_bytes()),
             scheme: request.scheme,
             host: text(request.authority.as_str().as_bytes()),
-            path: text(request.uri.path().as_bytes()),
+            path: text(path.as_bytes()),
             protocol: match request.version {
                 Version::HTTP_10 => "HTTP/1.0",
                 Version::HTTP_2 => "HTTP/2.0",
@@ -182,11 +184,11 @@ fn text(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_TEXT_BYTES)])
 }
 
-/// Returns a URL without its user, its password, its query and its fragment.
+/// Returns a URL without its user, its password, its query, its fragment and the tokens in its path.
 fn referer(value: &HeaderValue) -> Option<String> {
     let url = Uri::try_from(value.as_bytes()).ok()?;
     let host = url.authority()?.as_str().rsplit('@').next()?;
-    let whole = format!("{}://{host}{}", url.scheme_str()?, url.path());
+    let whole = format!("{}://{host}{}", url.scheme_str()?, masked(url.path()));
     Some(text(whole.as_bytes()).into_owned())
 }
 
@@ -199,6 +201,7 @@ mod tests {
         let kept = |url| referer(&HeaderValue::from_static(url));
         assert_eq!(kept("https://ada:secret@a.test:8/b?token=1#2").unwrap(), "https://a.test:8/b");
         assert_eq!(kept("https://a.test#token").unwrap(), "https://a.test/");
+        assert_eq!(kept("https://a.test/r/9f3c1e7a5b2d8046").unwrap(), "https://a.test/r/9f3c...");
         assert_eq!(kept("token"), None);
     }
 }

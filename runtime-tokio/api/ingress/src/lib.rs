@@ -27,6 +27,7 @@ mod headers;
 mod http1;
 mod http2;
 mod listener;
+mod masking;
 mod pem;
 mod proxy_protocol;
 mod records;
