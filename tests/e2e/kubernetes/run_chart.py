@@ -44,6 +44,8 @@ class Release:
             self.kube.load_image(archive)
 
     def helm(self, command: str, *options: str) -> None:
+        # All pods share one machine.
+        options += ("--set=antiAffinity=preferred",)
         self.kube.helm(command, NAME, self._site / f"quorate-{self.version}.tgz", *options)
 
     def scale(self, replicas: int) -> None:

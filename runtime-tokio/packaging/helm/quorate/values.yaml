@@ -26,9 +26,10 @@ resources:
   requests:
     cpu: 100m
     memory: 256Mi
-  # The indexes of the stores may use a quarter of the limit.
+  # The registry and its history may take 6 GiB, and the indexes of the stores a quarter of the limit.
+  # Before you lower it, lower the registry's limits with `quorate reg limits`.
   limits:
-    memory: 1Gi
+    memory: 12Gi
 
 # The Service for HTTP clients.
 service:
@@ -42,7 +43,7 @@ shutdownDelaySeconds: 5
 clusterDomain: cluster.local
 
 # `required` never puts two pods on one machine. `preferred` does if there are too few. `affinity` replaces both.
-antiAffinity: preferred
+antiAffinity: required
 affinity: {}
 topologySpreadConstraints: []
 nodeSelector: {}

@@ -33,6 +33,8 @@ quietly helm install db test/quorate --set settings.prune=30d,settings.backup=/d
 statefulset() { kubectl get statefulset db-quorate --output json | jq -r "$@"; }
 statefulset '.spec.template | .apiVersion = "v1" | .kind = "Pod" | .metadata.name = "probe"
     | .spec.volumes += [{name: "data", emptyDir: {}}]' | quietly kubectl create --dry-run=server --filename -
+same 1 statefulset '.spec.template.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution | length'
+same 12Gi statefulset '.spec.template.spec.containers[0].resources.limits.memory'
 
 step "and with every optional value"
 cat >values.yaml <<'END'
@@ -41,7 +43,7 @@ existingSecret: mine
 settings: {http_certificate: /tls/tls.pem}
 persistence: {storageClass: fast}
 service: {type: LoadBalancer, annotations: {a: b}}
-antiAffinity: required
+antiAffinity: preferred
 topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway}]
 nodeSelector: {disk: ssd}
 tolerations: [{operator: Exists}]
