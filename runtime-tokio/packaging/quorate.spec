@@ -31,7 +31,18 @@ if [ "$1" = 1 ]; then
 fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || :
-    [ "$1" = 1 ] || systemctl try-restart quorate.service quorate-apps.service 'quorate@*.service' || :
+fi
+if [ -d /run/systemd/system ] && [ "$1" != 1 ]; then
+    for unit in $(systemctl list-units --plain --no-legend --state=active,activating 'quorate.service' 'quorate-apps.service' 'quorate@*.service' | cut -d ' ' -f 1); do
+        # Automatic updates could restart a majority of a cluster at once.
+        data=/var/lib/$(basename "$unit" .service | sed 's/^quorate-apps$/quorate/; s/@/-/')
+        if status=$(timeout 20 /usr/bin/quorate --data "$data" --json cluster status 2>/dev/null) &&
+            [ "$(echo "$status" | grep -o '"seat":' | wc -l)" -le 1 ]; then
+            systemctl try-restart "$unit" || :
+        else
+            echo "$unit was not restarted, because it may be in a cluster: restart the members one at a time" >&2
+        fi
+    done
 fi
 
 %preun

@@ -95,7 +95,11 @@ for n in 1 2 3; do
     eventually same $n primary
     progress
     [ $n = 2 ] || quietly node $n node drain h$n
+    before=$(main_pid $n quorate)
     install_package $n "$site"/*.deb
+    # The package leaves a member of a cluster running.
+    same "$before" main_pid $n quorate
+    on $n systemctl restart quorate
     runs $n "$binary"
     eventually node $n node uncordon h$n
     eventually node $n doctor --strict

@@ -33,7 +33,7 @@
         allow_downgrade: true
         allow_change_held_packages: true
 
-    # An unattended upgrade could restart all nodes at once.
+    # The role alone chooses the version.
     - name: Hold the package
       ansible.builtin.dpkg_selections:
         name: quorate
@@ -62,4 +62,5 @@
     name: "{{ quorate_unit }}"
     enabled: true
     state: >-
-      {{ 'restarted' if quorate_files is changed and quorate_installed.stdout == quorate_package_version else 'started' }}
+      {{ 'restarted' if quorate_is_member
+         or (quorate_files is changed and quorate_installed.stdout == quorate_package_version) else 'started' }}
