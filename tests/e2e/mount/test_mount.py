@@ -379,6 +379,25 @@ class MountTest(unittest.TestCase):
         (self.here / "replaced").write_text("third")
         self.arrives((self.there / "replaced").read_text, "third")
 
+    def test_a_save_keeps_the_conflicting_versions(self) -> None:
+        names = ("in-place", "by-rename")
+        self.two.stop()
+        for name in names:
+            (self.here / name).write_text("first")
+        self.one.stop()
+        self.two.start()
+        for name in names:
+            eventually(lambda name=name: self.two.run("put", f"{self.key}/{name}", "second"))
+        self.one.start()
+        kept = {f"{name}.conflict-{self.one.id[:10]}": "first" for name in names}
+        self.arrives(lambda: sorted(os.listdir(self.here)), sorted([*names, *kept]))
+
+        (self.here / "in-place").write_text("third")
+        (self.here / "draft").write_text("third")
+        (self.here / "draft").rename(self.here / "by-rename")
+        expected = kept | dict.fromkeys(names, "third")
+        self.arrives(lambda: {it.name: it.read_text() for it in self.there.iterdir()}, expected)
+
     def test_a_node_that_stops_loses_nothing(self):
         (self.here / "closed").write_text("durable")
         spanning, failing = ((self.here / name).open("wb", buffering=0) for name in ("spanning", "failing"))

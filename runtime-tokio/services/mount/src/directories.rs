@@ -14,6 +14,7 @@ use crate::files::{Files, now_ns};
 use crate::metadata::{Metadata, digest};
 use crate::names;
 use crate::store::{Changes, register};
+use crate::versions;
 use crate::view::{self, Entry, Location, Role};
 
 /// Maximum number of keys in a directory that is renamed. Each takes four changes.
@@ -139,6 +140,7 @@ impl Files {
             }
             _ => Metadata::delete_with(&mut self.store, key, &mut changes)?,
         }
+        versions::keep_conflicting(&mut self.store, location)?;
         self.write_removal(name.0, changes)?;
         self.inodes.keep_value(&entry);
         self.inodes.unlink(location);
@@ -181,6 +183,10 @@ impl Files {
             Some(it) if it.stat.is_read_only => return Err(Errno::EPERM),
             _ => {}
         }
+        if origin.role == Role::Value {
+            versions::keep_conflicting(&mut self.store, &origin)?;
+            versions::keep_conflicting(&mut self.store, &target)?;
+        }
         let mut changes = Changes::new();
         match origin.role {
             Role::Directory => {
@@ -190,6 +196,7 @@ impl Files {
             Role::Value => self.move_file(source, &target.key, &mut changes)?,
             // The file keeps its mode.
             Role::Conflict(_) if origin.key == target.key => {
+                versions::keep_conflicting(&mut self.store, &origin)?;
                 changes.insert(target.key.clone(), Some(source.value));
             }
             Role::Conflict(_) => return Err(Errno::EXDEV),

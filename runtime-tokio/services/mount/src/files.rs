@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fuser::Errno;
-use quorate_core::entry::MAX_KEY_BYTES;
 use quorate_core::reference::MAX_CONTENT_BYTES;
 use tracing::warn;
 
@@ -16,9 +15,9 @@ use crate::Result;
 use crate::contents::{self, Contents, ReadAhead};
 use crate::inodes::Inodes;
 use crate::metadata::{digest, nanoseconds};
-use crate::names::{self, AUTHOR_DIGITS};
 use crate::store::{Changes, Store};
-use crate::view::{self, Entry, Location, Role};
+use crate::versions;
+use crate::view::{self, Location, Role};
 
 /// The directory, in the store's, for drafts that the node did not accept.
 const UNSAVED: &str = "unsaved";
@@ -151,8 +150,9 @@ impl Files {
             {
                 metadata.mode = stored.stat.metadata.mode;
             }
+            versions::keep_conflicting(&mut self.store, location)?;
             if !inode.shows(&stored) {
-                keep_overwritten(&mut self.store, stored)?;
+                versions::keep_overwritten(&mut self.store, stored)?;
             }
         }
         if let Some(bytes) = contents::inline(draft, inode.stat.size)? {
@@ -223,30 +223,6 @@ impl Files {
         inode.stat.metadata = metadata;
         Ok(())
     }
-}
-
-/// Copies a version that arrived during an edit to a sibling file. The save will supersede it, so the
-/// store would see no conflict.
-fn keep_overwritten(store: &mut Store, stored: Entry) -> Result<()> {
-    let key = &stored.location.key;
-    let Some(head) = store.heads(key)?.into_iter().max_by_key(|head| head.written_ms) else {
-        return Ok(());
-    };
-    let first = names::conflict_name(key, head.author.get(..AUTHOR_DIGITS).unwrap_or_default());
-    let mut sibling = first.clone();
-    // An earlier version may have the name. The entry's time keeps the search short.
-    for number in head.written_ms.. {
-        if sibling.len() > MAX_KEY_BYTES || store.get(&sibling)?.is_none() {
-            break;
-        }
-        sibling = [&first[..], format!("-{number}").as_bytes()].concat();
-    }
-    warn!("{:?} was changed elsewhere during an edit", String::from_utf8_lossy(key));
-    // If the name is too long, the version is still in the history.
-    if sibling.len() > MAX_KEY_BYTES {
-        return Ok(());
-    }
-    store.write(Changes::from([(sibling, Some(stored.value))]))
 }
 
 /// Copies a draft to a new file, and returns its path.

@@ -19,6 +19,7 @@ mod inodes;
 mod metadata;
 mod names;
 mod store;
+mod versions;
 mod view;
 
 use std::fs;

@@ -117,7 +117,7 @@ pub(crate) fn file(store: &mut Store, item: ItemDoc) -> Result<Entry> {
 }
 
 /// Returns the versions of an item that its own path does not show.
-fn conflicts(store: &mut Store, item: &ItemDoc) -> Result<Vec<Entry>> {
+pub(crate) fn conflicts(store: &mut Store, item: &ItemDoc) -> Result<Vec<Entry>> {
     let is_shadowed = is_directory(store, &item.key.0)?;
     let mut heads = store.heads(&item.key.0)?;
     if !matches!(item.value, ValueDoc::Register(_)) {
