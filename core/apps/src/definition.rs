@@ -149,7 +149,7 @@ pub struct Definition {
     /// The container network to join.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
-    /// Environment variables for the program, in addition to the node's own.
+    /// Environment variables for the program.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// The secrets that the program receives as environment variables.

@@ -37,7 +37,7 @@ pub fn prepare(binary: &Path, definition: &Definition, words: &[String]) -> Comm
         .arg(on_host(&definition.user).unwrap_or_default())
         .arg(on_host(&definition.dir).as_deref().unwrap_or("/"))
         .args(words);
-    command.current_dir("/").process_group(0).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    command.current_dir("/").process_group(0).stdin(Stdio::null());
     environment::pass(&mut command, &definition.env);
     command
 }

@@ -2,7 +2,9 @@
 //!
 //! Quorate's binary runs first, possibly as root, and then switches the user. Variables such as
 //! `LD_PRELOAD` must not affect it, so a definition's variables travel under a prefix, and get their
-//! names back when the program is executed.
+//! names back when the program is executed. An operator can give a node variables with that prefix too.
+//!
+//! The node's other variables may be its credentials, so a program gets only a fixed list of them.
 
 use std::env;
 use std::ffi::OsStr;
@@ -11,7 +13,7 @@ use std::process::Command;
 
 const PREFIX: &str = "QUORATE_PROGRAM_";
 
-/// The node's variables that a program with another user inherits, besides those of the locale.
+/// The node's variables that a program inherits, besides those of the locale.
 const INHERITED: [&str; 8] = [
     "LANG",
     "LANGUAGE",
@@ -25,6 +27,8 @@ const INHERITED: [&str; 8] = [
 /// Addresses, which it inherits unless they contain credentials. Their case is ignored.
 const ADDRESSES: [&str; 4] =
     ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "OTEL_EXPORTER_OTLP_ENDPOINT"];
+/// The variables that describe the node's user, and would mislead a program of any other.
+const OF_USER: [&str; 5] = ["HOME", "LOGNAME", "TMPDIR", "USER", "XDG_RUNTIME_DIR"];
 
 /// Passes variables through the process that `command` starts, to the program that it executes.
 pub fn pass<K: AsRef<str>, V: AsRef<OsStr>>(
@@ -37,28 +41,34 @@ pub fn pass<K: AsRef<str>, V: AsRef<OsStr>>(
 }
 
 /// Returns a variable that was passed to this process.
-pub(crate) fn passed(name: &str) -> Option<String> {
+#[must_use]
+pub fn passed(name: &str) -> Option<String> {
     env::var(format!("{PREFIX}{name}")).ok()
 }
 
-/// Gives `command` the variables that were passed to this process. With `is_isolated`, it inherits
-/// only a fixed list of the others.
-pub(crate) fn apply(command: &mut Command, is_isolated: bool) {
+/// Gives `command` the variables that were passed to this process, and those that it inherits.
+pub(crate) fn apply(command: &mut Command) {
     command.env_clear();
     let mut passed = Vec::new();
     for (name, value) in env::vars_os() {
         if let Some(name) = name.as_bytes().strip_prefix(PREFIX.as_bytes()) {
             passed.push((OsStr::from_bytes(name).to_owned(), value));
-        } else if !is_isolated || is_inherited(&name, &value) {
+        } else if is_inherited(&name, &value) {
             command.env(name, value);
         }
     }
     command.envs(passed);
 }
 
-/// Replaces root's `HOME`, `USER` and `LOGNAME`, which a node keeps after it has switched to the owner
-/// of its data directory.
-pub(crate) fn correct_identity(command: &mut Command) -> std::io::Result<()> {
+/// Describes the node's user to a program that runs as that user.
+pub(crate) fn describe_own_user(command: &mut Command) -> std::io::Result<()> {
+    for name in OF_USER {
+        if command.get_envs().all(|(defined, _)| defined != name) {
+            command.envs(env::var_os(name).map(|value| (name, value)));
+        }
+    }
+
+    // A node keeps root's variables after it has switched to the owner of its data directory.
     let uid = nix::unistd::geteuid();
     let has = |name: &str, value: &str| {
         command.get_envs().any(|it| it == (name.as_ref(), Some(value.as_ref())))
@@ -87,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_user_inherits_no_credentials() {
+    fn a_program_inherits_no_credentials() {
         let inherits = |name: &str, value: &str| is_inherited(name.as_ref(), value.as_ref());
         assert!(inherits("PATH", "/bin") && inherits("LC_TIME", "de_DE@euro"));
         assert!(inherits("https_proxy", "http://proxy:3128"));

@@ -34,8 +34,9 @@ def request(method: str, address: str, path: str, body: bytes | None = None) -> 
 class Member(Node):
     def __init__(self, binary: Path, data: Path, *flags: object) -> None:
         super().__init__(binary, data, *flags, listen=free_address(), http=free_address())
-        self.app = f"127.0.0.1:{free_port()}"
-        self.env = {**os.environ, "APP_PORT": self.app.split(":")[1], "RUNS": str(data.with_suffix(".runs"))}
+        port = str(free_port())
+        self.app = f"127.0.0.1:{port}"
+        self.env = {**os.environ, "QUORATE_PROGRAM_APP_PORT": port, "RUNS": str(data.with_suffix(".runs"))}
 
     def crash(self) -> None:
         """Kills the node and all that it has started, at one instant."""

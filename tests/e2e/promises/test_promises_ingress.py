@@ -43,7 +43,8 @@ class Pools(Case):
         self.nodes = []
         for name, ip, flags in [("a", "127.0.0.2", ingress), ("b", "127.0.0.3", [])]:
             node = Node(BINARY, self.directory / name, "--apps", *flags, listen=f"{ip}:{free_port()}")
-            self.nodes.append(self.enterContext(node.start(env=ENVIRONMENT | {"NAME": name, "IP": ip})))
+            own = {"QUORATE_PROGRAM_NAME": name, "QUORATE_PROGRAM_IP": ip}
+            self.nodes.append(self.enterContext(node.start(env=ENVIRONMENT | own)))
         form_cluster(self.nodes)
 
     def deploy(self, answer: str, *lines: str) -> None:

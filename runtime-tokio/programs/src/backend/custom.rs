@@ -10,7 +10,7 @@ use quorate_core::apps::words::Span;
 use quorate_platform::process::own_executable;
 use tokio::time::sleep;
 
-use super::{BackendError, ExternalWorkload, TASK, wrapper};
+use super::{BackendError, ExternalWorkload, wrapper};
 use crate::command::{self, Failure};
 use crate::redaction::{Redactor, Tail};
 
@@ -44,9 +44,7 @@ fn log(line: &str) {
 
 impl Custom<'_> {
     fn command(&self, words: &[String]) -> std::process::Command {
-        let mut command = command::prepare(own_executable(), self.0, words);
-        command.env_remove(TASK);
-        command
+        command::prepare(own_executable(), self.0, words)
     }
 
     async fn run(&self, words: &[String], within: Span) -> Result<(), Failure> {

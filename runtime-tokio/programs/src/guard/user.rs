@@ -197,11 +197,11 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
     if let Some(name) = environment::passed(host_name::VARIABLE) {
         host_name::enter(&name)?;
     }
-    environment::apply(command, account.is_some());
+    environment::apply(command);
     let Some(Account { name, uid, gid, groups, home, databases, directories, is_confined }) =
         account
     else {
-        return environment::correct_identity(command).map_err(AccountError::OwnUser);
+        return environment::describe_own_user(command).map_err(AccountError::OwnUser);
     };
     // Programs open `/dev/stdout` and the like again, which only the pipe's owner may do.
     for stream in [io::stdin().as_fd(), io::stdout().as_fd(), io::stderr().as_fd()] {

@@ -41,9 +41,6 @@ use crate::{backend, environment, output, quoted};
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum wait for the last output line of a program that has exited.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Variables that a service manager sets for the node, and that the program must not inherit.
-const NOT_INHERITED: [&str; 6] =
-    ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"];
 /// The node's lock on a database makes SQLite refuse the modes in which commits cannot be captured.
 const LOCKED_HINT: &str = "A replicated database stays in WAL mode with normal locking: if the program sets \
      `PRAGMA journal_mode` to another mode, or `locking_mode=EXCLUSIVE`, configure it not to. \
@@ -405,9 +402,6 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
         .stdout(output_writer.try_clone()?)
         .stderr(output_writer)
         .process_group(0);
-    for name in NOT_INHERITED {
-        command.env_remove(name);
-    }
     account.iter().try_for_each(|account| account.pass_to(&mut command))?;
     let bind = || Notify::bind(account.as_ref(), !backend::uses_proxy(&spec.env));
     let notify = spec.notify.then(bind).transpose()?;
@@ -458,12 +452,9 @@ fn start_command(
         return Err(io::Error::other("the program is stopping"));
     }
     let gate = syncs.map_or_default(Syncs::variables);
-    let (id, ends) = command.start(spec, gate, program.has_begun, |mut command| {
-        NOT_INHERITED.iter().for_each(|name| _ = command.env_remove(name));
-        match syncs {
-            Some(syncs) => syncs.spawn(command),
-            None => command.spawn(),
-        }
+    let (id, ends) = command.start(spec, gate, program.has_begun, |mut command| match syncs {
+        Some(syncs) => syncs.spawn(command),
+        None => command.spawn(),
     })?;
     processes.add_command(number, id, ends);
     syncs.iter().for_each(|syncs| syncs.cover(id));

@@ -1,6 +1,7 @@
 //! Checks on a standby whether the program could start there, while there is time to fix it.
 
 use std::env;
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -18,6 +19,7 @@ use quorate_platform::{fs, users};
 use quorate_programs::backend::errors::UserError;
 use quorate_programs::backend::stack::needs;
 use quorate_programs::backend::{self, find_user};
+use quorate_programs::environment;
 use quorate_programs::executable::{self, Defect};
 use quorate_programs::images::Need;
 use quorate_programs::libraries::{LIBRARY_PATH, Loadable};
@@ -236,7 +238,8 @@ impl Inspector {
     /// Returns the paths at which `program` is looked for.
     fn candidates(&self, program: &str) -> Vec<PathBuf> {
         let search =
-            self.definition.env.get("PATH").map(Into::into).or_else(|| env::var_os("PATH"));
+            self.definition.env.get("PATH").cloned().or_else(|| environment::passed("PATH"));
+        let search = search.map(OsString::from).or_else(|| env::var_os("PATH"));
         let search = search.unwrap_or_else(|| "/bin:/usr/bin".into());
         match program.contains('/') {
             true => vec![self.locate(program)],
@@ -308,8 +311,8 @@ impl Inspector {
     fn loadable_program(&self) -> Option<Loadable> {
         let definition = &self.definition;
         let name = definition.run.first().filter(|_| definition.image.is_none())?;
-        let inherited = env::var(LIBRARY_PATH).ok().filter(|_| definition.user.is_none());
-        let search = definition.env.get(LIBRARY_PATH).cloned().or(inherited).unwrap_or_default();
+        let of_node = || environment::passed(LIBRARY_PATH);
+        let search = definition.env.get(LIBRARY_PATH).cloned().or_else(of_node).unwrap_or_default();
         let is_unknown = search.contains('$')
             || env::split_paths(&search).any(|it| self.is_replicated(&it) && it.is_absolute());
         // The other checks report a missing program or user.

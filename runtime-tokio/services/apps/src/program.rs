@@ -130,6 +130,8 @@ impl Program {
             .arg0("quorate")
             .arg(GUARD)
             .current_dir(folder)
+            // The proxy of a unit or container would report to the node's service manager.
+            .env_remove("NOTIFY_SOCKET")
             .stdin(OwnedFd::from(its))
             .stdout(Stdio::null())
             // Signals to the node's process group must not reach the watchdog.

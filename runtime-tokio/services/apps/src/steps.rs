@@ -404,7 +404,7 @@ impl Steps {
         set("QUORATE_NODE", self.node.id().to_string());
         if let Some(name) = &definition.hostname {
             set(host_name::VARIABLE, name.clone());
-            // Scripts prefer this variable, and would inherit the node's.
+            // Scripts prefer this variable.
             set("HOSTNAME", definition.env.get("HOSTNAME").unwrap_or(name).clone());
         }
         if let Some(data) = self.data.to_str() {

@@ -208,6 +208,27 @@ async fn a_secret_file_that_a_crash_has_left_is_deleted_by_the_watchdog_or_the_n
 }
 
 #[tokio::test]
+async fn a_program_and_its_commands_do_not_inherit_the_nodes_credentials() {
+    let mut node = TestNode::new();
+    node.start_as(|mut up| {
+        up.env("VAULT_TOKEN", "hunter2").env("QUORATE_PROGRAM_RACK", "r7").env("LOGNAME", "ada");
+        up
+    });
+    node.run(&["cluster", "init"]).ok();
+    let shop = Shop::new();
+    let report = "echo token=$VAULT_TOKEN $RACK $LOGNAME";
+    let script = format!("{report} > $NOTES; exec sleep 999");
+    node.run(&["app", "apply", &shop.file(&script, "")]).ok();
+
+    let notes = || fs::read_to_string(shop.notes()).unwrap_or_default();
+    node.until_shop("it has run", |it| it["state"] == "ready" && notes().ends_with('\n')).await;
+    assert_eq!(notes(), "token= r7 ada\n");
+    let exec = || node.run(&["app", "exec", "shop", "--", "sh", "-c", report]);
+    node.until_shop("a command runs", |_| exec().code == 0).await;
+    assert_eq!(exec().out, "token= r7 ada\n");
+}
+
+#[tokio::test]
 async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
     let mut node = TestNode::new();
     node.start();
