@@ -29,6 +29,7 @@ use crate::partition_data::PartitionData;
 use crate::process::{Commands, Limits, StopSignal};
 use crate::release::RELEASE_TIMEOUT_MS;
 use crate::replication_defaults::{day, is_day, two};
+use crate::sealed_env::SealedEnv;
 use crate::secret_name::SecretName;
 use crate::service::Service;
 use crate::snapshots::Snapshots;
@@ -152,6 +153,9 @@ pub struct Definition {
     /// Environment variables for the program.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
+    /// The variables whose values are stored as a secret. `env_file` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_env: Option<SealedEnv>,
     /// The secrets that the program receives as environment variables.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretName>,
@@ -403,6 +407,7 @@ impl Definition {
             ports: Vec::new(),
             network: None,
             env: BTreeMap::new(),
+            sealed_env: None,
             dir: None,
             user: None,
             hostname: None,
@@ -544,6 +549,7 @@ impl Definition {
     pub fn needs_preparation(&self) -> bool {
         self.artifact.is_some()
             || self.stack.is_some()
+            || self.sealed_env.is_some()
             || self.program_secrets().next().is_some()
             || self.image.as_deref().is_some_and(crate::image::is_pinned)
     }

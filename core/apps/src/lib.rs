@@ -88,6 +88,7 @@ pub mod ring;
 pub mod routing;
 #[cfg(feature = "schema")]
 mod schema;
+pub mod sealed_env;
 mod secret_name;
 pub mod secrets;
 pub mod service;

@@ -16,10 +16,21 @@ impl Definition {
         self.secrets.iter().chain(&self.secret_files)
     }
 
+    /// Returns the secret that has the variables from `env_file`.
+    #[must_use]
+    pub fn env_secret(&self) -> Option<&SecretName> {
+        self.sealed_env.as_ref()?.secret.as_ref()
+    }
+
+    /// Returns the secrets that a deploy has created for this version, rather than `quorate secret set`.
+    pub fn version_secrets(&self) -> impl Iterator<Item = &SecretName> {
+        self.stack.iter().map(|it| &it.project).chain(self.env_secret())
+    }
+
     /// Returns all secrets that the definition refers to.
     pub fn all_secrets(&self) -> impl Iterator<Item = &SecretName> {
         let certificate = self.http.iter().flat_map(|http| &http.certificate);
-        self.program_secrets().chain(certificate).chain(self.stack.iter().map(|it| &it.project))
+        self.program_secrets().chain(certificate).chain(self.version_secrets())
     }
 
     pub(crate) fn check_secrets(&self) -> Result<(), Wrong> {

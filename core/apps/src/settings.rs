@@ -207,6 +207,9 @@ impl Definition {
         self.check_feature(view, unreachable, crate::stack::plan::FEATURE, |it| {
             it.stack.as_ref()?.plan.as_ref().and(Some("stack.plan"))
         })?;
+        self.check_feature(view, unreachable, crate::sealed_env::FEATURE, |it| {
+            it.sealed_env.as_ref().and(Some("env_file"))
+        })?;
         self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
             it.volume_image().and(Some("volume"))
         })?;

@@ -6,6 +6,7 @@ mod artifacts;
 mod copies;
 mod deployment;
 mod deploys;
+pub(crate) mod env_files;
 mod exec;
 mod existing_data;
 mod health;
@@ -81,10 +82,14 @@ pub(super) async fn answer(
 async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
     let hosted = apps.hosted;
     match request {
-        AppAsk::Apply { definition, without } => boxed(|| apps.apply(*definition, &without)).await,
+        AppAsk::Apply { mut definition, without } => {
+            Box::pin(apps.seal_env(&mut definition, false)).await?;
+            boxed(|| apps.apply(*definition, &without)).await
+        }
         AppAsk::LimitCopies { nodes } => apps.limit_copies(nodes).await,
         AppAsk::Renew { name } => apps.renew(&name).await,
-        AppAsk::Deploy { definition, without, origin, expected, dry_run } => {
+        AppAsk::Deploy { mut definition, without, origin, expected, dry_run } => {
+            Box::pin(apps.seal_env(&mut definition, dry_run)).await?;
             boxed(|| apps.deploy(*definition, None, &without, origin, expected, dry_run)).await
         }
         AppAsk::DeployStack { definition, upload, origin, expected, dry_run } => {

@@ -118,8 +118,11 @@ impl Zones<'_> {
     async fn follow(
         &self,
         ticket: &str,
-        definition: Option<Box<Definition>>,
+        mut definition: Option<Box<Definition>>,
     ) -> Result<(), Failure> {
+        if let Some(definition) = &mut definition {
+            Box::pin(crate::app::env_files::seal(self.hosted, self.replies, definition)).await?;
+        }
         let name = self.join(ticket, definition, None).await?;
         self.done(&name, "follows").await
     }

@@ -70,8 +70,9 @@ fn imported_definitions_are_accepted_and_refused_settings_are_named() {
     });
     assert_eq!(db["volume"]["data"]["path"], json!("data"));
     assert_eq!(db["mounts"], json!(["data:/var/lib/postgresql/data:z"]));
-    let variables = json!({ "COLOUR": "green", "NAME": "a $b", "COMPOSE_IMPORTED_FROM": "shop" });
+    let variables = json!({ "COLOUR": "green", "COMPOSE_IMPORTED_FROM": "shop" });
     assert_eq!(web["env"], variables);
+    assert_eq!(web["sealed_env"]["names"], json!(["NAME"]));
     assert_eq!(web["entrypoint"], json!([]));
     assert_eq!(web["devices"], json!(["/dev/null"]));
     assert_eq!(web["ports"], json!(["8080:80"]));

@@ -53,8 +53,9 @@ impl Custom<'_> {
 
     /// Returns the secrets that the commands can read. A file that is gone is not among them.
     fn secrets(&self) -> Redactor {
-        let Definition { env, secrets, secret_files, .. } = self.0;
-        let values = secrets.iter().filter_map(|name| env.get(name.as_str()));
+        let Definition { env, sealed_env, secrets, secret_files, .. } = self.0;
+        let sealed = sealed_env.iter().flat_map(|it| &it.names).filter_map(|name| env.get(name));
+        let values = secrets.iter().filter_map(|name| env.get(name.as_str())).chain(sealed);
         let files = secret_files.iter().filter_map(|name| env.get(&name.file_variable()));
         values.map(|it| it.clone().into_bytes()).chain(files.flat_map(std::fs::read)).collect()
     }

@@ -334,6 +334,9 @@ impl Task {
             .secrets
             .iter()
             .for_each(|name| drop(task.definition.env.remove(name.as_str())));
+        for name in self.definition.sealed_env.iter().flat_map(|it| &it.names) {
+            task.definition.env.remove(name);
+        }
         // The rest of the environment may contain passwords too.
         quorate_platform::fs::write(self.marker_path(), serde_json::to_vec(&task)?)
     }

@@ -96,8 +96,10 @@ impl Inspector {
         let mut with_node = self.definition.clone();
         with_node.env.insert("QUORATE_NODE".to_owned(), self.me.to_string());
         loop {
-            let this =
-                Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
+            // `PATH` may come from `env_file`. If that cannot be read, the next check reports it.
+            let unsealed = self.provisions.unseal(&self.definition).await.ok();
+            let definition = self.provisions.locate(unsealed.as_ref().unwrap_or(&self.definition));
+            let this = Inspector { definition, ..self.clone() };
             let snapshots = self.snapshot_folder().await;
             let mut obstacles = match self.provisions.check(&self.definition).await {
                 Ok(()) => this.local_obstacles(snapshots).await,

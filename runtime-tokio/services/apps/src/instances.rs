@@ -263,8 +263,10 @@ async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
         return Ok(());
     }
     provisions.stage_stack(definition).await.map_err(|error| Refusal::Failed(error.to_string()))?;
+    let unsealed = provisions.unseal(definition).await;
+    let unsealed = unsealed.map_err(|error| Refusal::Failed(error.to_string()))?;
     let inspector = Inspector {
-        definition: provisions.locate(definition),
+        definition: provisions.locate(&unsealed),
         folder: provisions.folder.clone(),
         me: provisions.node.id(),
         provisions: provisions.clone(),

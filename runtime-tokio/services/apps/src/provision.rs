@@ -7,6 +7,7 @@ mod extracted;
 pub(crate) mod neighbours;
 mod removal;
 pub(crate) mod scrub;
+mod sealed_env;
 mod stack;
 
 use std::collections::BTreeMap;
@@ -134,6 +135,8 @@ pub(crate) struct Provisions {
     damaged: watch::Sender<BTreeMap<Name, (PathBuf, DamageReporter)>>,
     /// The secrets with which each program was last started.
     secrets: Arc<Mutex<BTreeMap<Name, BTreeMap<SecretName, Value>>>>,
+    /// The same for the variables from `env_file`.
+    sealed_env: Arc<Mutex<BTreeMap<Name, BTreeMap<String, Value>>>>,
     /// The same for stacks.
     of_stacks: Arc<Mutex<BTreeMap<Name, Redactor>>>,
 }
@@ -150,6 +153,7 @@ impl Provisions {
             artifacts: Arc::default(),
             damaged: watch::Sender::default(),
             secrets: Arc::default(),
+            sealed_env: Arc::default(),
             of_stacks: Arc::default(),
         }
     }
@@ -168,6 +172,9 @@ impl Provisions {
         self.link_data(definition).await?;
         let secrets = self.open_secrets(definition).await?;
         lock(&self.secrets).insert(definition.name.clone(), secrets);
+        let variables = self.open_sealed_env(definition).await?.into_iter();
+        let variables = variables.map(|(name, value)| (name, Value::from(value.into_bytes())));
+        lock(&self.sealed_env).insert(definition.name.clone(), variables.collect());
         Ok(())
     }
 
@@ -187,6 +194,7 @@ impl Provisions {
         if definition.needs_namespaces() {
             self.check_host_names().await?;
         }
+        self.open_sealed_env(definition).await?;
         self.open_secrets(definition).await.map(drop)
     }
 
@@ -269,7 +277,9 @@ impl Provisions {
             return redactor.clone();
         }
         let secrets = lock(&self.secrets);
+        let sealed_env = lock(&self.sealed_env);
         let values = secrets.get(app).into_iter().flat_map(BTreeMap::values);
+        let values = values.chain(sealed_env.get(app).into_iter().flat_map(BTreeMap::values));
         values.map(|value| value.expose().to_vec()).collect()
     }
 

@@ -35,6 +35,12 @@ pub enum SecretError {
          secret list` names, or run `quorate secret set {0}`"
     )]
     Unreadable(String),
+    /// The variables from `env_file` are missing, or not encrypted for this node.
+    #[error(
+        "the variables from `env_file` are missing, or no running node can read them: apply the \
+         definition file to this cluster again"
+    )]
+    NoVariables,
     /// It cannot be an environment variable.
     #[error(
         "the secret {0} is not UTF-8 text, or has a NUL byte: set it again, or list it in `secret_files`"

@@ -398,14 +398,15 @@ impl Steps {
 
     /// Returns a program's complete environment.
     fn environment(&self, token: u64, definition: &Definition) -> BTreeMap<String, String> {
-        let (app, mut env) = (&definition.name, definition.env.clone());
+        let defined = self.provisions.defined_variables(definition);
+        let (app, mut env) = (&definition.name, defined.clone());
         let mut set = |name: &str, value: String| drop(env.insert(name.to_owned(), value));
         set("QUORATE_APP", app.to_string());
         set("QUORATE_NODE", self.node.id().to_string());
         if let Some(name) = &definition.hostname {
             set(host_name::VARIABLE, name.clone());
             // Scripts prefer this variable.
-            set("HOSTNAME", definition.env.get("HOSTNAME").unwrap_or(name).clone());
+            set("HOSTNAME", defined.get("HOSTNAME").unwrap_or(name).clone());
         }
         if let Some(data) = self.data.to_str() {
             set("QUORATE_DATA", data.to_owned());
@@ -433,7 +434,7 @@ impl Steps {
             set(&name, value);
         }
         // The node's own variables and secrets have replaced any others of the same name.
-        for (name, value) in &definition.env {
+        for (name, value) in &defined {
             if env.get(name) == Some(value) {
                 env.insert(name.clone(), expand_value(value, &env));
             }

@@ -19,6 +19,7 @@ pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     features.extend([stack::plan::FEATURE, volumes::FILE_REPLIES].map(str::to_owned));
     features.push(quorate_core::apps::history::FEATURE.to_owned());
     features.push(quorate_core::apps::release::undo::FEATURE.to_owned());
+    features.push(quorate_core::apps::sealed_env::FEATURE.to_owned());
     // A simulation must not depend on the machine that runs it.
     if !cfg!(madsim) {
         let unsupported = quorate_volume_host::check_support().err();

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::apps::sealed_env::{self, SealedEnv};
+use quorate_core::apps::words::Name;
 use quorate_core::identity::Identity;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_secrets::{Sealed, Value};
@@ -9,7 +11,28 @@ use quorate_sim::Rng;
 
 use super::{Mark, check_equal};
 
+/// Moves some of a definition's variables into a secret.
+fn check_sealed_env(rng: &mut Rng) -> Result<(), String> {
+    let value = |name: &str| (name.to_owned(), rng.any(&["", "a=b", "ä\n"]).to_owned());
+    let all = BTreeMap::from(["A", "B.c", "D"].map(value));
+    let names: Vec<String> = all.keys().filter(|_| rng.one_in(2)).cloned().collect();
+    let mut env = all.clone();
+    let sealed = SealedEnv { names, secret: None };
+    let opened =
+        sealed_env::decode(&sealed.extract(&mut env)).ok_or("a secret must be readable")?;
+    let is_left = sealed.names.iter().any(|name| env.contains_key(name));
+    check_equal("no sealed value stays in the definition", is_left, false)?;
+    env.extend(opened);
+    check_equal("the program gets all variables", env, all)?;
+
+    let apps = ["shop", "shop-1"].map(|it| it.parse::<Name>().expect("it is a valid name"));
+    let secret = sealed_env::secret_name(&apps[1], rng.any(&[1, u32::MAX]));
+    let owners = apps.map(|app| sealed_env::belongs_to(secret.as_str(), &app));
+    check_equal("only its application deletes a secret", owners, [false, true])
+}
+
 pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
+    check_sealed_env(rng)?;
     let mut nodes = [1, 2, 3].map(|n| Identity::from_seed([n; 32]));
     // Every key file that has existed, as a thief may have copied it.
     let mut copies = nodes.to_vec();

@@ -69,9 +69,9 @@ impl Apps<'_> {
         )))
     }
 
-    /// Deletes the artifacts and Compose projects that an application no longer needs.
+    /// Deletes the artifacts, Compose projects and variables that an application no longer needs.
     pub(super) async fn prune_artifacts(&self, name: &Name) {
-        self.prune_projects(name).await;
+        self.prune_secrets(name).await;
         let prefix = key_prefix(name);
         let prune = async {
             let keys = Keys { prefix: prefix.clone().into_bytes(), from: None, to: None };

@@ -130,7 +130,11 @@ impl Apps<'_> {
 fn plan(view: &View, next: &Definition, is_needed: bool) -> PlanDoc {
     let name = &next.name;
     let app = view.app(name).filter(|_| !deploy::awaits_first_version(view, name));
-    let old = app.map_or_default(|app| settings(&app.definition));
+    let mut old = app.map_or_default(|app| settings(&app.definition));
+    // A value that moves from `env` into a secret must not be shown on its way out.
+    for variable in next.sealed_env.iter().flat_map(|it| &it.names) {
+        old.remove(&format!("env.{variable}"));
+    }
     let new = settings(next);
     let defaults = settings(&Definition::new(name.clone(), Vec::new()));
     let is_shown = |key: &&String| old.get(*key).or(defaults.get(*key)) != new.get(*key);

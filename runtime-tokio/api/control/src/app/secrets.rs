@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_app_host::secrets::{self, SecretError, Secrets};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{App, Key, View, encode};
+use quorate_core::apps::sealed_env::{self, DRY_RUN_VERSION};
 use quorate_core::apps::secrets::{SecretName, users};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::{
@@ -186,12 +187,13 @@ impl Apps<'_> {
         // A deploy stores its project later, and the nodes check it when they stage the version.
         let is_project =
             |name: &&SecretName| definition.stack.iter().any(|it| it.project == **name);
-        for name in definition.all_secrets().filter(|it| !is_project(it)) {
+        let of_dry_run = sealed_env::secret_name(&definition.name, DRY_RUN_VERSION);
+        for name in definition.all_secrets().filter(|it| !is_project(it) && **it != of_dry_run) {
             let value = known
                 .get(name.as_str())
                 .map(|it| it.open(name.as_str(), &self.hosted.node.identity()));
             let error = match value {
-                None => SecretError::Missing(name.to_string()),
+                None => unset_error(definition, name),
                 Some(Some(value))
                     if definition.secrets.contains(name) && value.as_variable().is_none() =>
                 {
@@ -232,7 +234,14 @@ pub(crate) async fn missing(
     }
     let known = Secrets::new(&hosted.node).load(read).await?;
     let unset = definition.all_secrets().find(|name| known.get(name.as_str()).is_none());
-    Ok(unset.map(|name| SecretError::Missing(name.to_string())))
+    Ok(unset.map(|name| unset_error(definition, name)))
+}
+
+fn unset_error(definition: &Definition, secret: &SecretName) -> SecretError {
+    match definition.env_secret() == Some(secret) {
+        true => SecretError::NoVariables,
+        false => SecretError::Missing(secret.to_string()),
+    }
 }
 
 /// Names a secret that `definition` needs, and how to provide it.
@@ -241,6 +250,10 @@ pub(crate) fn missing_secret(definition: &Definition, secret: &SecretName) -> St
         true => format!(
             "the Compose project of `{}`, which is a secret: run `quorate deploy` with its files, which \
              continues with the restored data",
+            definition.name
+        ),
+        false if definition.env_secret() == Some(secret) => format!(
+            "the variables that `{}` has from `env_file`, which are a secret: apply its definition file again",
             definition.name
         ),
         false => format!("the secret {secret}: run `quorate secret set {secret}`"),

@@ -12,6 +12,8 @@ use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{removed_version, retained};
 use quorate_core::apps::image::pinned_id;
 use quorate_core::apps::record::View;
+use quorate_core::apps::sealed_env;
+use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::stack::{Stack, is_secret_of, same_project, secret_name};
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::take_over::begin_near_files;
@@ -186,18 +188,20 @@ impl Apps<'_> {
         self.send(AppAnswer::Progress { number: 0, step: Step::Fetch, text }).await
     }
 
-    /// Deletes the projects of the versions that an application no longer keeps.
-    pub(super) async fn prune_projects(&self, name: &Name) {
+    /// Deletes the projects and the variables of the versions that an application no longer keeps.
+    pub(super) async fn prune_secrets(&self, name: &Name) {
         let prune = async {
             let known = self.load_secrets().await?;
-            let own: Vec<_> = known.all().filter(|(it, _)| is_secret_of(name, it)).collect();
+            let is_own = |it: &str| is_secret_of(name, it) || sealed_env::belongs_to(it, name);
+            let own: Vec<_> = known.all().filter(|(it, _)| is_own(it)).collect();
             if own.is_empty() {
                 return Ok(());
             }
             let view = self.view().await?;
-            let versions = retained(&view, name).into_iter().chain(removed_version(&view, name));
-            let stacks = versions.filter_map(|it| it.stack.as_ref());
-            let needed: BTreeSet<&str> = stacks.map(|it| it.project.as_str()).collect();
+            let mut needed: BTreeSet<&str> = BTreeSet::new();
+            for version in retained(&view, name).into_iter().chain(removed_version(&view, name)) {
+                needed.extend(version.version_secrets().map(SecretName::as_str));
+            }
             for (secret, sealed) in own {
                 // A recent one may belong to a deploy that has not been recorded yet.
                 let is_old = now_ms().saturating_sub(sealed.set_ms) > 2 * ARTIFACT_TIMEOUT_MS;
@@ -213,7 +217,7 @@ impl Apps<'_> {
             Ok::<(), Failure>(())
         };
         if let Err(error) = prune.await {
-            warn!(app = %name, %error, "cannot delete old Compose projects; the next deploy tries again");
+            warn!(app = %name, %error, "cannot delete the secrets of old versions; the next deploy tries again");
         }
     }
 
@@ -263,6 +267,11 @@ fn complete_export(directory: &Path, files: &[ExportedFile]) -> io::Result<()> {
 
 /// Refuses to change a secret that only `quorate deploy` writes.
 pub(super) fn check_own_secret(view: &View, secret: &str) -> Result<(), Failure> {
+    if let Some((name, _)) = view.apps().find(|(name, _)| sealed_env::belongs_to(secret, name)) {
+        return Err(Failure::refused(format!(
+            "{secret} has the variables from the `env_file` of `{name}`: change that file, and deploy again"
+        )));
+    }
     match view
         .apps()
         .find(|(name, app)| app.definition.stack.is_some() && is_secret_of(name, secret))

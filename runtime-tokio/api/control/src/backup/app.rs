@@ -314,9 +314,13 @@ async fn missing_secrets(
     for name in saved.definition.all_secrets().collect::<Vec<_>>() {
         let found = hosted.node.cluster().get(secret_key(name.as_str()), Read::Linearizable).await;
         if found.map_err(|error| cluster_failure(hosted, &error))?.1.is_none() {
-            if is_serving && saved.definition.stack.iter().any(|it| it.project == *name) {
+            if is_serving && saved.definition.version_secrets().any(|it| it == name) {
+                let what = match saved.definition.stack {
+                    Some(_) => "Compose project",
+                    None => "variables from `env_file`",
+                };
                 return Err(refused(format!(
-                    "the cluster no longer has the Compose project that `{}` had in this backup, so it could not \
+                    "the cluster no longer has the {what} that `{}` had in this backup, so it could not \
                      start: restore it with `--stopped`, and `quorate deploy` a version that fits the data. \
                      Nothing was changed",
                     saved.definition.name

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_compose::{Variables, dotenv};
 use quorate_core::apps::definition::{Definition, MAX_LISTED, MAX_WORDS_BYTES};
+use quorate_core::apps::sealed_env::SealedEnv;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
@@ -63,15 +64,17 @@ pub(super) fn parse_in(directory: &Path, text: &[u8]) -> Result<Definition, Pars
     };
     let keys: BTreeMap<String, Spanned<IgnoredAny>> = toml::from_str(text).map_err(syntax)?;
     let mut table = DeTable::parse(text).map_err(syntax)?;
-    // Only files have this key: the registry gets its variables.
+    // Only files have this key: the node gets its variables, and stores them as a secret.
     let env_file = table.get_mut().remove("env_file");
     let mut definition: Definition =
         Deserialize::deserialize(Deserializer::from(table)).map_err(wrong)?;
     if let Some(files) = env_file {
         let mut env = read_env_files(directory, files.get_ref())
             .map_err(|why| (line(files.span().start), format!("`env_file`: {why}")))?;
-        env.append(&mut definition.env);
-        definition.env = env;
+        env.retain(|name, _| !definition.env.contains_key(name));
+        let names: Vec<String> = env.keys().cloned().collect();
+        definition.sealed_env = (!env.is_empty()).then_some(SealedEnv { names, secret: None });
+        definition.env.append(&mut env);
     }
     definition.check().map_err(|wrong| {
         let why = wrong.to_string();

@@ -229,6 +229,43 @@ async fn a_program_and_its_commands_do_not_inherit_the_nodes_credentials() {
 }
 
 #[tokio::test]
+async fn the_values_from_an_env_file_reach_only_the_program_and_are_rolled_back() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    let shop = Shop::new();
+    let file = shop.file("echo $PASSWORD >> $NOTES; exec sleep 999", "env_file = 'shop.env'");
+    let with = |password: &str, args: &[&str]| {
+        fs::write(shop.home.path().join("shop.env"), format!("PASSWORD={password}\n")).unwrap();
+        let done = node.run(&[args, &[file.as_str()]].concat());
+        assert_eq!(done.code, 0, "{done:?}");
+        done.out + &done.err
+    };
+    let notes = || fs::read_to_string(shop.notes()).unwrap_or_default();
+    let until_noted = async |last: &str| {
+        node.until_shop(last, |status| status["state"] == "ready" && notes().ends_with(last)).await;
+    };
+
+    with("hunter1", &["app", "apply"]);
+    until_noted("hunter1\n").await;
+    assert!(with("hunter1", &["app", "apply"]).contains("unchanged"));
+    let plan = with("hunter2", &["deploy", "--dry-run"]);
+    assert!(plan.contains("sealed_env") && !plan.contains("hunter"), "{plan}");
+    assert_eq!(node.run(&["secret", "list"]).ok().matches("ENV_FILE_SHOP_").count(), 1);
+
+    with("hunter2", &["app", "apply"]);
+    until_noted("hunter2\n").await;
+    node.run(&["app", "rollback", "shop"]).ok();
+    until_noted("hunter2\nhunter1\n").await;
+    let shown = node.run(&["app", "show", "shop"]).ok();
+    assert!(shown.contains("PASSWORD") && !shown.contains("hunter"), "{shown}");
+    for entry in fs::read_dir(node.data.join("journal")).unwrap() {
+        let bytes = fs::read(entry.unwrap().path()).unwrap_or_default();
+        assert!(!bytes.windows(6).any(|it| it == b"hunter"));
+    }
+}
+
+#[tokio::test]
 async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
     let mut node = TestNode::new();
     node.start();

@@ -145,8 +145,8 @@ async fn prepare(apps: &Apps, definition: &Definition, run: &[String]) -> Result
         provisions.prepare(definition).await?;
         provisions.write_secret_files(&mut located)?;
         env.extend(provisions.variables(definition));
-        for (name, value) in &definition.env {
-            env.insert(name.clone(), expand_value(value, &env));
+        for (name, value) in provisions.defined_variables(definition) {
+            env.insert(name, expand_value(&value, &env));
         }
     }
     let words = expand(run, &env);
