@@ -11,7 +11,7 @@ use quorate_app_host::events::Events;
 use quorate_app_host::guard::OWN;
 use quorate_app_host::instances::Instances;
 use quorate_app_host::logs::Logs;
-use quorate_app_host::secrets::Secrets;
+use quorate_app_host::secrets::{Needs, Secrets};
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
 use quorate_platform::sys;
@@ -283,7 +283,8 @@ impl StartConfig<'_> {
         let apps = apps.map_err(|error| Failure::failed(error.to_string()))?;
         let (services, serving) = Services::start(node.clone(), data);
         let has_encrypted_backups = set.backup.as_ref().is_some_and(|it| it.passphrase.is_some());
-        let needs_secrets = set.apps || set.discovery.ingress.is_some() || has_encrypted_backups;
+        let needs_secrets =
+            Needs::of(set.apps || has_encrypted_backups, set.discovery.ingress.is_some());
         let whole = Daemon {
             instances: Instances::start(
                 node.clone(),

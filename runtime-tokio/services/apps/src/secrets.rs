@@ -1,11 +1,12 @@
 //! A node's access to the [secrets in the registry](quorate_core::procedures::secrets).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::procedures::secrets;
-pub use quorate_core::procedures::secrets::{Known, PREFIX, VALUES, key};
+pub use quorate_core::procedures::secrets::{Known, Needs, PREFIX, VALUES, key};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::{secret, wall};
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Read, WriteOptions};
@@ -16,11 +17,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use crate::RETRY;
+use crate::registry::Registry;
 
 /// How long a new node waits for another to encrypt a secret for it.
 const SHARING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which rotated keys and removed nodes are looked for.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same while some node has only an ingress, and so waits for the certificates of new definitions.
+const INGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a secret cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -122,9 +126,9 @@ impl Secrets {
         }
     }
 
-    /// Encrypts the secrets that this node can read for every recipient, until the node stops. With
-    /// `is_recipient`, this node becomes one as soon as there is a secret.
-    pub async fn share(self, is_recipient: bool) {
+    /// Encrypts the secrets that this node can read for the nodes that need them, until the node stops.
+    /// It asks for what it `needs` as soon as there is a secret.
+    pub async fn share(self, needs: Needs) {
         let (sender, mut changes) = watch::channel(Known::default());
         let share = async {
             loop {
@@ -133,20 +137,29 @@ impl Secrets {
                     let _ = changes.changed().await;
                     continue;
                 }
-                let identity = self.node.identity();
-                let removed = self.removed(&known).await;
-                let shared =
-                    secrets::share(&self.cluster, &known, &identity, is_recipient, &removed);
-                if let Err(error) = shared.await {
+                if let Err(error) = self.share_once(&known, needs).await {
                     debug!(%error, "cannot share the secrets now");
                 }
-                let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
+                let interval =
+                    if known.has_ingresses() { INGRESS_CHECK_INTERVAL } else { CHECK_INTERVAL };
+                let _ = timeout(interval, changes.changed()).await;
             }
         };
         tokio::select! {
             () = self.follow(&sender) => {}
             () = share => {}
         }
+    }
+
+    async fn share_once(&self, known: &Known, needs: Needs) -> Result<(), ClusterError> {
+        let certificates = if known.has_ingresses() {
+            secrets::own_certificates(&Registry::new(self.cluster.clone()).heard().await?)
+        } else {
+            BTreeSet::new()
+        };
+        let identity = self.node.identity();
+        let removed = self.removed(known).await;
+        secrets::share(&self.cluster, known, &identity, needs, &certificates, &removed).await
     }
 
     async fn removed(&self, known: &Known) -> Vec<NodeId> {

@@ -1,13 +1,18 @@
-//! Nodes pass a secret on to new nodes, while an operator changes its value.
+//! Nodes pass a secret on to new nodes, while an operator changes its value. A node that has only an
+//! ingress gets only the certificates.
 
+use std::collections::BTreeSet;
+
+use quorate_core::apps::record::{App, Key};
 use quorate_core::cluster::Read;
 use quorate_core::identity::Identity;
-use quorate_core::procedures::secrets::{key, load, share};
+use quorate_core::procedures::secrets::{Needs, key, load, own_certificates, share};
 use quorate_core::registry::Command;
 use quorate_secrets::{Sealed, Value};
 use quorate_sim::Rng;
+use serde_json::json;
 
-use super::world::{Tasks, World};
+use super::world::{Tasks, World, parse};
 
 const NAME: &str = "PASSWORD";
 
@@ -38,7 +43,8 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
             let is_listed = known.get(NAME).is_none() || known.nodes().contains(&nodes[0].id());
             world.ensure(is_listed, "a secret lists the node that has set it");
             // The next round repeats a failed one.
-            drop(share(registry.cluster(), &known, &nodes[at], true, &[]).await);
+            let none = BTreeSet::new();
+            drop(share(registry.cluster(), &known, &nodes[at], Needs::All, &none, &[]).await);
         }
     };
     let mut value = 1;
@@ -63,5 +69,44 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
         (0..nodes.len()).all(|at| read(at) == Some(vec![value])),
         "every node gets the latest value",
     );
+    check_ingress(world, &nodes[0]);
     world.result()
+}
+
+/// A node that has run applications restarts with only an ingress.
+fn check_ingress(world: &World, keeper: &Identity) {
+    let ingress = &Identity::from_seed([4; 32]);
+    for (name, seed) in [("certificate:example.com", 101), ("SITE_PEM", 102)] {
+        let sealed = Sealed::new(name, &Value::from(vec![seed]), [seed; 32], keeper, 0);
+        let value = sealed.expect("the key supports encryption").encode().into();
+        let put =
+            Command::Put { key: key(name).into(), value, lease: None, previous: None, fence: None };
+        world.apply(put).expect("an unconditional write succeeds");
+    }
+
+    let http = json!({ "host": "shop.example", "port": 81, "certificate": "SITE_PEM" });
+    let definition = json!({ "name": "shop", "run": ["/a"], "secrets": [NAME], "http": http });
+    let app: App = parse(json!({ "build": 1, "definition": definition }));
+    world.put(Key::App(app.definition.name.clone()).text(), &app);
+
+    let pass_on = async |node: &Identity, needs: Needs| {
+        let registry = world.registry(0);
+        let known = load(registry.cluster(), Read::Linearizable).await?;
+        let certificates =
+            if known.has_ingresses() { own_certificates(&world.view()) } else { BTreeSet::new() };
+        share(registry.cluster(), &known, node, needs, &certificates, &[]).await
+    };
+    let reads = |name: &str| {
+        let sealed = world.get(key(name)).and_then(|it| Sealed::decode(&it));
+        sealed.and_then(|it| it.open(name, ingress)).is_some()
+    };
+    for has_apps in [false, true, false] {
+        for (node, needs) in [(ingress, Needs::of(has_apps, true)), (keeper, Needs::All)] {
+            world
+                .ensure(world.run(pass_on(node, needs)).is_ok(), "sharing succeeds without faults");
+        }
+        let has_certificates = reads("certificate:example.com") && reads("SITE_PEM");
+        world.ensure(has_certificates, "an ingress gets the certificates");
+        world.ensure(reads(NAME) == has_apps, "a node has only the secrets that it needs");
+    }
 }
