@@ -26,6 +26,7 @@
 //! [`Credential`], performs each [`Action`], and stores the [`Stage`].
 
 mod credential;
+mod removals;
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -38,6 +39,7 @@ use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
 
 pub use credential::{Credential, Proof, Verifier};
+pub use removals::Removals;
 
 /// Maximum number of seed addresses.
 pub const MAX_SEEDS: usize = 64;
@@ -111,6 +113,8 @@ pub enum Refusal {
     OtherMesh,
     /// The node is about to found a cluster at the address of another cluster's member.
     AddressTaken,
+    /// The credential is older than the removal of a member. See [`Removals`].
+    Superseded,
 }
 
 impl fmt::Display for Refusal {
@@ -120,6 +124,9 @@ impl fmt::Display for Refusal {
             Refusal::Removed => "this node was removed from the mesh",
             Refusal::OtherMesh => "this node is not a member of that mesh",
             Refusal::AddressTaken => "a running cluster has a member at this node's address",
+            Refusal::Superseded => {
+                "a member was removed since this secret or join token was created"
+            }
         })
     }
 }

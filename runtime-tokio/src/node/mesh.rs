@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_cluster::cluster;
 use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedSet;
+use quorate_mesh::bootstrap::Removals;
 use quorate_mesh::contact::is_loopback;
 use quorate_mesh::sync::OFFER_GAP_MS;
 use quorate_mesh::ticket::{MAX_TICKET_CONTACTS, Ticket};
@@ -238,6 +239,15 @@ impl Node {
             machine.store().and_then(|store| Some(store.membership().get(&node)?.state))
         };
         Ok(self.handle.query(move |machine, _| state(machine)).await?)
+    }
+
+    /// Returns the removals of members that this node knows.
+    #[doc(hidden)]
+    pub async fn removals(&self) -> Result<Removals, NodeError> {
+        let removals = |machine: &Machine| {
+            machine.store().map_or_default(|store| Removals::of(store.membership()))
+        };
+        Ok(self.handle.query(move |machine, _| removals(machine)).await?)
     }
 
     /// Removes a node from the mesh, so that its later writes have no effect. Pass this node's own

@@ -21,6 +21,7 @@ mod jobs;
 mod mirrored;
 mod placer;
 mod records;
+mod removals;
 mod restore_times;
 mod retention;
 mod scrubbing;

@@ -1,6 +1,7 @@
 //! Lost and restored disks, and the manual's procedures for them.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use crate::ledger::{Contents, Ledger};
 use crate::plan::{CLUSTER, DiskAction, Fault, HOSTS, Host};
 use crate::report::{require, say};
 use crate::stores;
-use crate::world::{World, eventually};
+use crate::world::{World, eventually, token_file};
 
 /// The founder of the mesh. It cannot be removed, so the operator keeps a copy of its key.
 pub const FOUNDER: Host = CLUSTER[0];
@@ -111,6 +112,8 @@ pub async fn wipe(world: &World, host: Host, keeps_key: bool) {
     // A killed process keeps its ports until the simulator has dropped all of its tasks.
     tokio::time::sleep(Duration::from_millis(1)).await;
     fs::rename(&key, "saved.key").expect("the node has a key");
+    // Most hosts never had a token.
+    let _ = fs::remove_file(token_file(host));
     fs::remove_dir_all(name).expect("the data directory exists");
     if keeps_key {
         fs::create_dir(name)
@@ -124,6 +127,17 @@ pub async fn wipe(world: &World, host: Host, keeps_key: bool) {
     // A command on the empty directory would create a store, with which the node could not join.
     let mut machines = world.machines.borrow_mut();
     (machines[host].is_off, machines[host].is_empty) = (true, true);
+}
+
+/// "Adding and replacing nodes": after a removal, a rebuilt host needs a join token from a `member`.
+pub async fn give_token(world: &World, member: Host, host: Host) {
+    let created = world.run(member, "join-token create --role voter").await;
+    if created.is_ok() {
+        let file = token_file(host);
+        fs::write(&file, &created.stdout)
+            .and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(0o600)))
+            .expect("the token is saved");
+    }
 }
 
 /// "Recovering from permanent quorum loss".

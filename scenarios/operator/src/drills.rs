@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::os::set_clock_error;
 use tokio::time::sleep;
 
-use crate::disks::{FOUNDER, copy_tree, restore_cluster, wipe};
+use crate::disks::{FOUNDER, copy_tree, give_token, restore_cluster, wipe};
 use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction, is_same_zone};
 use crate::report::{require, say};
 use crate::world::{PATIENCE, World, address, eventually, insist};
@@ -117,9 +117,10 @@ async fn lose_founder(world: &World, host: Host) {
     let lost = world.id(FOUNDER);
     world.inject(FOUNDER, Fault::PowerOff);
     wipe(world, FOUNDER, false).await;
-    world.start(FOUNDER);
     world.must(host, &format!("remove {lost}")).await;
     world.must(host, "put founder replaced").await;
+    give_token(world, host, FOUNDER).await;
+    world.start(FOUNDER);
     expect(world, FOUNDER, "get founder", "replaced", "a rebuilt founder must rejoin").await;
     mirror::verify(world, host).await;
 }

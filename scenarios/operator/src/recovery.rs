@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::apps::{follow, new_archive, new_database};
 use crate::cluster::role;
 use crate::definition::write_definition;
-use crate::disks::FOUNDER;
+use crate::disks::{FOUNDER, give_token};
 use crate::ledger::Contents;
 use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::{Property, fail, require, say};
@@ -44,6 +44,13 @@ pub async fn perform(world: &World) {
 async fn heal(world: &World) {
     let (start, mut pause) = (Instant::now(), Duration::from_millis(500));
     loop {
+        for host in CLUSTER {
+            if world.needs_token(host)
+                && let Some((member, _)) = leader(world).await
+            {
+                give_token(world, member, host).await;
+            }
+        }
         world.hosts.iter().for_each(|host| world.start(*host));
         sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(8));

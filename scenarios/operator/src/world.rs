@@ -24,6 +24,11 @@ pub const PATIENCE: Duration = Duration::from_secs(20);
 /// Time within which a system that reports no problem must work.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 
+/// Returns the file that has the join token of a rebuilt host.
+pub fn token_file(host: Host) -> String {
+    format!("{}.token", HOSTS[host])
+}
+
 pub fn address(host: Host) -> IpAddr {
     [10, 0, 0, host as u8 + 1].into()
 }
@@ -292,10 +297,23 @@ impl World {
             REMOTE => "mirror serve --quota 1GB --bootstrap 1 --join 10.0.0.4",
             _ => "up --bootstrap 3 --join 10.0.0.1,10.0.0.2,10.0.0.3",
         };
+        let token = token_file(host);
+        let has_token =
+            self.machines.borrow()[host].is_empty && std::fs::exists(&token).is_ok_and(|it| it);
+        let secret = if has_token { token.as_str() } else { "secret" };
         self.start_with(
             host,
-            &format!("{options} --secret-file secret --node-name {}", HOSTS[host]),
+            &format!("{options} --secret-file {secret} --node-name {}", HOSTS[host]),
         );
+    }
+
+    /// Returns whether a rebuilt host's node has exited with the advice to create a join token.
+    pub fn needs_token(&self, host: Host) -> bool {
+        let machines = self.machines.borrow();
+        let exited = machines[host].node.as_ref().filter(|node| node.code().is_some());
+        let stderr =
+            exited.map(|it| String::from_utf8_lossy(&it.state.borrow().stderr).into_owned());
+        machines[host].is_empty && stderr.is_some_and(|it| it.contains("join-token create"))
     }
 
     pub fn start_with(&self, host: Host, command: &str) {
@@ -332,15 +350,16 @@ impl World {
         self.update_links();
     }
 
-    /// Fails if the node has exited by itself, unless a command had its directory open.
+    /// Fails if the node has exited by itself, unless a command had its directory open, or it needs a join token.
     fn check_exit(&self, host: Host) {
+        let needs_token = self.needs_token(host);
         let Some(node) = self.machines.borrow_mut()[host].node.take() else { return };
         let stderr = String::from_utf8_lossy(&node.state.borrow().stderr).into_owned();
         let has_failed = !matches!(node.code(), Some(0 | KILLED));
         if has_failed {
             say(format_args!("    {} `up` has exited: {}", HOSTS[host], stderr.trim()));
         }
-        let is_expected = !has_failed || stderr.contains("in use");
+        let is_expected = !has_failed || needs_token || stderr.contains("in use");
         require!(
             Recovery,
             is_expected,

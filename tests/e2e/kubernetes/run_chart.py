@@ -63,6 +63,11 @@ class Release:
     def quorate(self, pod: str, *arguments: str) -> str:
         return self.kube.kubectl("exec", pod, "--", "/quorate", *arguments)
 
+    def renew_secret(self, member: str) -> None:
+        """Lets new pods join after a removal."""
+        token = self.quorate(member, "join-token", "create", "--role", "voter", "--expires", "365d").strip()
+        self.kube.kubectl("patch", "secret", NAME, "--patch", json.dumps({"stringData": {"secret": token}}))
+
     def cluster(self, pod: str) -> Any:
         return json.loads(self.quorate(pod, "--json", "cluster", "status"))
 
@@ -215,6 +220,7 @@ def only_removed_voters_are_scaled_away(release: Release) -> None:
     for pod in last:
         release.quorate(first, "remove", pod)
         del release.ids[pod]
+    release.renew_secret(first)
     release.check()
 
 
@@ -230,6 +236,7 @@ def the_founder_is_replaced_after_losing_its_volume(release: Release) -> None:
     release.kube.kubectl("delete", f"pvc/data-{founder}", f"pod/{founder}")
     until("it is removed", lambda: release.quorate(other, "remove", founder), interval_s=1, tolerate=(CommandError,))
     del release.ids[founder]
+    release.renew_secret(other)
     release.kube.add_volume()
     release.check()
 

@@ -14,7 +14,7 @@ use super::text::utc;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum JoinTokenCommand {
-    /// Create a join token and print it once. Any number of nodes can use it until it expires
+    /// Create a join token and print it once. Any number of nodes can use it until it expires or a member is removed
     Create {
         /// Time until the token expires, such as 30m or 7d
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_duration)]

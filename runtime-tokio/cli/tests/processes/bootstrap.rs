@@ -40,9 +40,13 @@ impl Hosts {
     }
 
     fn start(&self, node: &mut TestNode, host: usize) {
+        self.start_with_secret(node, host, "a secret for all hosts");
+    }
+
+    fn start_with_secret(&self, node: &mut TestNode, host: usize, secret: &str) {
         let mut list = [0, 1, 2].map(|host| self.address(host));
         list.rotate_left(host);
-        let secret = self.file("a secret for all hosts");
+        let secret = self.file(secret);
         let mut up = quorate(&node.data, &["up", "--json", "--listen", &self.address(host)]);
         up.args(["--bootstrap", "3", "--join", &list.join(","), "--node-name", "db"]);
         up.arg("--secret-file").arg(secret);
@@ -190,6 +194,29 @@ async fn a_join_token_is_reusable_until_it_expires_or_is_revoked() {
     later[0].start_with(&["--join", &seed, "--secret-file", file.to_str().unwrap()]);
     assert!(later[0].status()["joining"].is_null());
     roles(&nodes[0], [3, 1]).await;
+}
+
+#[tokio::test]
+async fn a_removed_machine_returns_only_with_a_new_join_token() {
+    let hosts = Hosts::new();
+    let [founder, _second, mut third] = hosts.bootstrap().await;
+    roles(&founder, [3, 0]).await;
+    let create =
+        || founder.run(&["join-token", "create", "--role", "voter"]).ok().trim().to_owned();
+    let earlier = create();
+    third.kill();
+    founder.until("it is removed", |_| founder.run(&["remove", &third.id]).code == 0).await;
+
+    for secret in ["a secret for all hosts", earlier.as_str()] {
+        let done = hosts.refuse(secret);
+        assert!(done.code == 4 && done.err.contains("a member was removed"), "{done:?}");
+    }
+    assert!(founder.run(&["join-token", "list"]).ok().contains("expired"));
+
+    let mut rebuilt = TestNode::new();
+    hosts.start_with_secret(&mut rebuilt, 2, &create());
+    joined(&rebuilt).await;
+    roles(&founder, [3, 0]).await;
 }
 
 #[tokio::test]

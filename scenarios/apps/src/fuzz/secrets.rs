@@ -88,5 +88,5 @@ pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
         }
         check_equal("a secret is not read under another name", sealed.open("B", &sharer), None)?;
     }
-    Ok(())
+    super::removals::check(rng)
 }

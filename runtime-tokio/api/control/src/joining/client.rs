@@ -82,6 +82,10 @@ fn refused(joining: &Joining, why: Refusal) -> Failure {
             "Give --secret-file the same secret as on those hosts, or a token from `quorate \
              join-token create`"
         }
+        Refusal::Superseded => {
+            "Run `quorate join-token create` on a member, with `--role voter` to replace a voter, and \
+             put the token into the file of --secret-file"
+        }
         _ => "Start with an empty data directory to join as a new node",
     };
     let seeds = joining.config().seeds.join(", ");

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::bootstrap::{Proof, Refusal, Request, Response};
+use quorate_core::bootstrap::{Proof, Refusal, Removals, Request, Response};
 use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_core::store::Change;
@@ -36,6 +36,14 @@ const MAX_SERVING: usize = 256;
 const TRANSFER: Duration = Duration::from_secs(5);
 /// Minimum time between two log lines about refused credentials.
 const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// What a valid credential allows.
+#[derive(Clone, Copy)]
+struct Grant {
+    role: JoinRole,
+    /// The removals before the credential's creation.
+    removals: Removals,
+}
 
 struct Admission {
     hosted: Arc<Hosted>,
@@ -71,8 +79,8 @@ impl Admission {
     async fn serve(self: Arc<Self>, peer: NodeId, mut stream: Stream) -> io::Result<()> {
         let signed: SignedRequest = timeout(TRANSFER, wire::read(&mut stream)).await??;
         let response = match self.authenticate(peer, &signed).await {
-            Some((proof, role)) => {
-                let response = self.respond(peer, &signed, role).await;
+            Some((proof, grant)) => {
+                let response = self.respond(peer, &signed, grant).await;
                 let response = response.unwrap_or_else(|why| Response::Unavailable(why.message));
                 let policy = self.joining.config().policy.as_ref();
                 let attestation = policy.map(|it| it.attest(self.hosted.node.id(), peer));
@@ -100,28 +108,26 @@ impl Admission {
         timeout(TRANSFER, send).await?
     }
 
-    /// Returns this node's proof, and the role that the credential grants.
-    async fn authenticate(
-        &self,
-        peer: NodeId,
-        signed: &SignedRequest,
-    ) -> Option<(Proof, JoinRole)> {
+    /// Returns this node's proof, and what the credential allows.
+    async fn authenticate(&self, peer: NodeId, signed: &SignedRequest) -> Option<(Proof, Grant)> {
         let node = &self.hosted.node;
         if let Some(secret) = self.joining.config().secret.as_ref().filter(|it| !it.is_token)
             && let Some(proof) = secret.credential.verifier().accept(signed.proof, peer, node.id())
         {
             let is_seed = signed.request == Request::Enroll { voter: true };
-            return Some((proof, if is_seed { JoinRole::Voter } else { JoinRole::Learner }));
+            let role = if is_seed { JoinRole::Voter } else { JoinRole::Learner };
+            return Some((proof, Grant { role, removals: Removals::default() }));
         }
-        let (verifier, role) = tokens::find_valid(node, signed.credential).await?;
-        Some((verifier.accept(signed.proof, peer, node.id())?, role))
+        let stored = tokens::find_valid(node, signed.credential).await?;
+        let grant = Grant { role: stored.token.role, removals: stored.removals };
+        Some((stored.verifier.accept(signed.proof, peer, node.id())?, grant))
     }
 
     async fn respond(
         &self,
         peer: NodeId,
         signed: &SignedRequest,
-        role: JoinRole,
+        grant: Grant,
     ) -> Result<Response<String>, Failure> {
         let request = signed.request;
         let node = &self.hosted.node;
@@ -150,13 +156,18 @@ impl Admission {
         }
         let role = match policy {
             Some(policy) => policy.admit(node, peer, attestation).await?,
-            None => role,
+            None => grant.role,
         };
         let state = node.standing(peer).await?;
+        // With etcd's flags, each new node needs `member add` instead.
+        let is_superseded = policy.is_none() && grant.removals != node.removals().await?;
         match (request, state) {
             (_, Some(State::Removed | State::Forked)) => Ok(Response::Refused(Refusal::Removed)),
             (Request::Enroll { .. }, Some(State::Active)) => self.enroll(peer, role).await,
             (Request::Enroll { .. }, _) => Ok(Response::Refused(Refusal::OtherMesh)),
+            _ if is_superseded && state != Some(State::Active) => {
+                Ok(Response::Refused(Refusal::Superseded))
+            }
             _ => self.admit(peer, signed).await,
         }
     }

@@ -3,7 +3,7 @@
 //! The main store holds each token's [`Verifier`] at `.quorate/join-tokens/ID`, so every member can
 //! check the token, and reading the store is not enough to join.
 
-use quorate_core::bootstrap::{Credential, Verifier};
+use quorate_core::bootstrap::{Credential, Removals, Verifier};
 use quorate_core::hash::Hash;
 use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
@@ -26,9 +26,12 @@ const MAX_TOKENS: usize = 512;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct StoredToken {
-    token: JoinTokenDoc,
-    verifier: Verifier,
+pub(super) struct StoredToken {
+    pub(super) token: JoinTokenDoc,
+    pub(super) verifier: Verifier,
+    /// The removals before its creation. Version 0.3 ignores a token that has any.
+    #[serde(default, skip_serializing_if = "Removals::is_empty")]
+    pub(super) removals: Removals,
 }
 
 pub(crate) async fn answer(
@@ -107,6 +110,7 @@ async fn create(
     let stored = StoredToken {
         token: JoinTokenDoc { id: id.clone(), role, created_ms, expires_ms },
         verifier: Credential::new(text.as_bytes()).verifier().clone(),
+        removals: hosted.node.removals().await?,
     };
     let value = serde_json::to_vec(&stored).expect("a token is text and numbers");
     changes.push(Change::Put { key: key(&id).into(), value: value.into() });
@@ -114,14 +118,21 @@ async fn create(
     Ok(JoinTokenAnswer::Created { id, token: text, role, expires_ms })
 }
 
-/// The verifier and the role of the token with this id, unless it has expired or was revoked.
-pub(super) async fn find_valid(node: &Node, id: u32) -> Option<(Verifier, JoinRole)> {
+/// The token with this id, unless it has expired or was revoked.
+pub(super) async fn find_valid(node: &Node, id: u32) -> Option<StoredToken> {
     let item = node.get(key(&format!("{id:08x}")).as_bytes()).await.ok()??;
-    let StoredToken { token, verifier } = decode(item)?;
-    (now_ms() < token.expires_ms).then_some((verifier, token.role))
+    decode(item).filter(|stored| now_ms() < stored.token.expires_ms)
 }
 
+/// Returns all tokens. One that a removal has ended counts as expired.
 async fn all(node: &Node) -> Result<Vec<JoinTokenDoc>, Failure> {
+    let current = node.removals().await?;
+    let describe = |StoredToken { mut token, removals, .. }: StoredToken| {
+        if removals != current {
+            token.expires_ms = token.created_ms;
+        }
+        token
+    };
     let keys = Keys { prefix: PREFIX.into(), ..Keys::default() };
     let (mut pages, mut tokens) = (node.snapshot().await?.pages(keys), vec![]);
     loop {
@@ -129,7 +140,7 @@ async fn all(node: &Node) -> Result<Vec<JoinTokenDoc>, Failure> {
         if page.is_empty() {
             return Ok(tokens);
         }
-        tokens.extend(page.into_iter().filter_map(decode).map(|stored| stored.token));
+        tokens.extend(page.into_iter().filter_map(decode).map(describe));
     }
 }
 

@@ -55,9 +55,6 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
         (None, _) if count == 0 && config.missing_secret.is_some() => {
             Err(Failure::usage(config.missing_secret.unwrap_or_default()))
         }
-        (Some(secret), Some(_)) if secret.is_token => Err(Failure::usage(
-            "a join token is for an existing mesh: leave out --bootstrap, or use a shared secret",
-        )),
         _ if count > MAX_SEEDS => {
             Err(Failure::usage(format!("--join takes at most {MAX_SEEDS} hosts")))
         }
