@@ -173,6 +173,7 @@ class Data(Case):
         self.assertEqual((self.home / "one").read_bytes(), body)
         self.site.run(primary, *export, self.home / "all")
         self.assertEqual(sorted(it.name for it in (self.home / "all").iterdir()), ["index.db", "later"])
+        self.assertEqual((self.home / "all").stat().st_mode & 0o777, 0o700)
         self.assert_refused(primary, "already exists", *export, self.home / "all")
         self.assert_refused(primary, "did not have", *export, self.home / "no", "--path", "deleted")
         self.assert_refused(primary, "not in the volume", *export, self.home / "no", "--path", "../data")

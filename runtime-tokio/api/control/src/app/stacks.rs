@@ -249,8 +249,6 @@ impl Apps<'_> {
 
 /// Adds `files` to the copy of a stack's volume.
 fn complete_export(directory: &Path, files: &[ExportedFile]) -> io::Result<()> {
-    // An engine's volumes are private, and the containers' users need no access above their mounts.
-    fs::set_permissions(directory, fs::Permissions::from_mode(0o700))?;
     for ExportedFile { path, contents, .. } in files {
         let path = directory.join(path);
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(directory))?;

@@ -1,9 +1,9 @@
 //! Copies files into and out of a volume.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::{env, process};
 
@@ -128,6 +128,10 @@ pub(super) fn export(
     enter_new(&draft).map_err(failed("write", to))?;
     let copy = Path::new("copy");
     let publish = || {
+        // In the volume, the application's private directory has kept other users from these files.
+        if copy.symlink_metadata()?.is_dir() {
+            fs::set_permissions(copy, Permissions::from_mode(0o700))?;
+        }
         let directory = File::open(".")?;
         kernel::sync_file_system(&directory)?;
         fs::rename(copy, target.path())?;
