@@ -26,7 +26,7 @@ pub const RESERVED: &[u8] = b".quorate/";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Principal<'a> {
-    /// The node's user or root, the bearer of its admin token, or any client of a listener that is
+    /// The bearer of the owner's token or of an admin token, or any client of a listener that is
     /// configured to trust all.
     Owner,
     /// The bearer of an access token.
@@ -310,7 +310,7 @@ impl Denial {
             }
             Denial::Anonymous => "a token is required: create one with `quorate token create`",
             Denial::OwnerOnly => {
-                "only the user who owns the node can do this, on the node's machine or with a token from `quorate token create NAME --admin`"
+                "only the user who owns the node can do this, with the owner's token or one from `quorate token create NAME --admin`"
             }
             Denial::OutsideRanges => "no role of the user has a permission for these keys",
             Denial::ReadOnly => "the token is read-only",
@@ -319,7 +319,7 @@ impl Denial {
                 "the token is restricted to a key prefix, and this operation requires unrestricted access"
             }
             Denial::Reserved => {
-                "only the user who owns the node can access this, on the node's machine"
+                "only the user who owns the node can access this, with the owner's token or an admin token"
             }
             Denial::ForeignLease => "the lease has ended, or was not granted to this token",
             Denial::InternalLease => {

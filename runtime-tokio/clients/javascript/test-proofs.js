@@ -5,6 +5,7 @@ import assert from 'node:assert/strict';
 import process from 'node:process';
 
 import { Store, verifyProof } from './quorate.js';
+import { ownerHeaders } from './src/owner.js';
 
 const [url, root] = [process.argv[2], JSON.parse(process.argv[3])];
 const store = new Store([url]);
@@ -44,7 +45,7 @@ for (const [path, query] of /** @type {const} */ ([
   ['proofs/cold', { key: 'cold' }],
   ['proofs?prefix=co', { prefix: 'co' }],
 ])) {
-  const { proof } = await (await fetch(`${url}/v1/stores/main/${path}`)).json();
+  const { proof } = await (await fetch(`${url}/v1/stores/main/${path}`, { headers: ownerHeaders(url) })).json();
   await assert.rejects(verifyProof(proof, { key: 'other' }, trust), refused('wrong_query'));
   const original = Buffer.from(proof, 'base64url');
   const altered = [Buffer.concat([original, Buffer.of(0)])];

@@ -59,6 +59,7 @@ await assert.rejects(store.put('long/film', /** @type {any} */ (5)), TypeError);
 
 // A broken proxy: responds with the status in the first path segment, or closes the connection if that is 0.
 const proxy = createServer((request, response) => {
+  assert.equal(request.headers.authorization, undefined, "the owner's token is only for its node");
   const status = Number(request.url?.split('/')[1]);
   if (status === 0) response.destroy();
   else response.writeHead(status, { Connection: 'close' }).end('<html>');

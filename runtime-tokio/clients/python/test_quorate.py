@@ -27,6 +27,8 @@ def long_values(node: str) -> None:
     refused = failure(lambda: Store(node, token="wrong").put("long/film", bytes(30_000_000)))
     assert (refused.status, refused.outcome) == (401, None), refused
     assert failure(lambda: Store(f"{node}/wrong").get("long/film")).missing == "path"
+    # The owner's token is sent only to the exact URL that the node has saved with it.
+    assert failure(lambda: Store(node.replace("127.0.0.1", "localhost")).get("long/film")).status == 401
 
 
 class BrokenProxy(http.server.BaseHTTPRequestHandler):

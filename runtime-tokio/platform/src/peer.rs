@@ -1,5 +1,8 @@
 //! Finds the user at the other end of a local TCP connection.
 //!
+//! This never grants access. It withholds it where a protocol has no credential: an etcd listener that
+//! trusts its clients, and the ingress's trust in a load balancer's address.
+//!
 //! TCP carries no peer credentials, but the kernel knows each socket's user, and a `sock_diag(7)`
 //! query returns it in microseconds. The fallback is the kernel's table of all connections, which
 //! takes milliseconds to read even when it is nearly empty.

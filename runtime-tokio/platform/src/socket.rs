@@ -1,15 +1,13 @@
-//! Long socket paths, and the processes behind a local TCP connection.
+//! Long socket paths, and the sockets that only Linux has.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
-use crate::{is_portable, tool};
+use crate::is_portable;
 
 /// Number of names that are tried for a temporary directory.
 const MAX_TEMP_NAMES: u32 = 10_000;
@@ -114,66 +112,9 @@ pub fn sock_diag() -> Option<UnixDatagram> {
     None
 }
 
-/// A process that has a socket open.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holder {
-    /// The process's user, if known.
-    pub user: Option<u32>,
-    /// The first 15 bytes of the executable's name.
-    pub name: String,
-}
-
-/// Returns the processes that hold the `local` end of a TCP connection to `remote`, according to
-/// `lsof`. Only root sees other users' processes. Returns nothing if `lsof` fails. Blocks.
-#[must_use]
-pub fn holders(local: SocketAddr, remote: SocketAddr) -> Vec<Holder> {
-    // Any local user can cause a lookup by connecting, so run only one at a time.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let port = format!("-iTCP:{}", local.port());
-    let arguments = ["-nPw", "+c", "15", &port, "-Fpcun"];
-    let output = tool::output(&["/usr/sbin/lsof", "/usr/bin/lsof"], &arguments);
-    parse_holders(&output.unwrap_or_default(), local, remote)
-}
-
-/// Parses `lsof -F`, which prints one field per line after a letter that identifies it.
-fn parse_holders(output: &str, local: SocketAddr, remote: SocketAddr) -> Vec<Holder> {
-    let canonical = |end: SocketAddr| (end.ip().to_canonical(), end.port());
-    let is = |text: &str, end| text.parse().is_ok_and(|found| canonical(found) == canonical(end));
-    let is_wanted = |(from, to)| is(from, local) && is(to, remote);
-    let (mut all, mut process) = (Vec::new(), Holder::default());
-    for line in output.lines() {
-        match line.split_at_checked(1) {
-            Some(("p", _)) => process = Holder::default(),
-            Some(("c", name)) => name.clone_into(&mut process.name),
-            Some(("u", user)) => process.user = user.parse().ok(),
-            Some(("n", ends)) if ends.split_once("->").is_some_and(is_wanted) => {
-                all.push(process.clone());
-            }
-            _ => {}
-        }
-    }
-    all
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_clients_end_of_a_connection_counts() {
-        let output = "p1\ncquorate\nu501\nf9\nn127.0.0.1:4480->127.0.0.1:5000\n\
-                      p2\nccurl\nu502\nf5\nn127.0.0.1:5000->127.0.0.1:4480\n\
-                      p3\ncssh\nf5\nn[::1]:5000->[::1]:4480\nf6\nn*:5000\n";
-        let found = |local: &str, remote: &str| {
-            parse_holders(output, local.parse().unwrap(), remote.parse().unwrap())
-        };
-        let curl = [Holder { user: Some(502), name: "curl".into() }];
-        assert_eq!(found("127.0.0.1:5000", "127.0.0.1:4480"), curl);
-        assert_eq!(found("[::ffff:127.0.0.1]:5000", "[::ffff:127.0.0.1]:4480"), curl);
-        assert_eq!(found("[::1]:5000", "[::1]:4480"), [Holder { user: None, name: "ssh".into() }]);
-        assert_eq!(found("127.0.0.1:5000", "127.0.0.1:4481"), []);
-    }
 
     #[test]
     fn a_link_leads_to_the_directory_until_it_is_dropped() {

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-/// Time after which a tool is killed. `lsof` can hang on an unreachable file system.
+/// Time after which a tool is killed. `getent` can hang on an unreachable directory service.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the output of the first of `paths` that can be started, or `None` if it fails. The paths

@@ -235,6 +235,8 @@ const UNUSED: &[&str] = &[
     "server",
     "context",
     "console",
+    // Its HTTP client uses access tokens.
+    "token owner",
     // It takes etcd's flags in place of `--data`. The operator uses `up --etcd`.
     "etcd",
     // It needs the kernel's FUSE.

@@ -16,12 +16,14 @@ pub use quorate_access::{Denial, Permission, Resource, Rights};
 use quorate_access::{Principal, Trail, authorize, trail};
 use quorate_app_host::{APP_TOKEN_PREFIX, Apps};
 use quorate_core::apps::confinement::Grant;
+use quorate_core::hash::Hash;
 use quorate_core::registry::kv::Keys;
 use quorate_runtime_tokio::Node;
 use tracing::{info, warn};
 
 use super::audit::{self, Initiator};
 use super::hosted::Hosted;
+use super::owner::{self, Owner};
 use super::protocol::Failure;
 use super::protocol::token::{Rate, TokenDoc};
 use super::token::{self, Seen};
@@ -43,7 +45,8 @@ pub struct Caller(Identity);
 
 #[derive(Clone, Debug, Default)]
 enum Identity {
-    Owner,
+    /// With the hash of the owner's token, if that was presented.
+    Owner(Option<Hash>),
     Token(Arc<TokenDoc>),
     App(Arc<App>),
     User(Arc<Rights>),
@@ -74,8 +77,8 @@ pub fn resource(keys: &Keys) -> Resource<'_> {
 }
 
 impl Caller {
-    /// The node's user or root, or a client of a listener that trusts all.
-    pub const OWNER: Caller = Caller(Identity::Owner);
+    /// A client of a listener that trusts all.
+    pub const OWNER: Caller = Caller(Identity::Owner(None));
 
     /// Returns an etcd user who has authenticated.
     #[must_use]
@@ -85,7 +88,7 @@ impl Caller {
 
     fn principal(&self) -> Principal<'_> {
         match &self.0 {
-            Identity::Owner => Principal::Owner,
+            Identity::Owner(_) => Principal::Owner,
             Identity::Token(token) if token.admin => Principal::Owner,
             Identity::Token(token) => Principal::Token {
                 id: &token.id,
@@ -140,19 +143,19 @@ impl Caller {
             Identity::Token(token) => ("token", Some(&token.id), Some(&token.name)),
             Identity::App(app) => ("app", None, Some(app.grant.app.as_str())),
             Identity::User(rights) => ("user", None, Some(&rights.name)),
-            Identity::Owner | Identity::Anonymous => ("owner", None, None),
+            Identity::Owner(_) | Identity::Anonymous => ("owner", None, None),
         }
     }
 
     /// Returns `from` with this caller as its sender.
     #[must_use]
     pub fn initiator(&self, from: Initiator) -> Initiator {
-        if matches!(self.0, Identity::Owner) { from } else { from.by(self.actor()) }
+        if matches!(self.0, Identity::Owner(_)) { from } else { from.by(self.actor()) }
     }
 
     fn actor(&self) -> String {
         match &self.0 {
-            Identity::Owner => "owner".to_owned(),
+            Identity::Owner(_) => "owner".to_owned(),
             Identity::Token(token) if token.admin => {
                 format!("token {} {}", token.id, token.name.escape_debug())
             }
@@ -271,12 +274,20 @@ pub struct Authenticator {
     tokens: Seen,
     /// The node's applications, whose tokens are valid for every store.
     apps: Option<Apps>,
+    /// The owner's credentials, if the listener accepts them. They too are valid for every store.
+    owner: Option<Owner>,
 }
 
 impl Authenticator {
     #[must_use]
     pub fn new(node: Node, apps: Option<Apps>) -> Authenticator {
-        Authenticator { node, tokens: Seen::default(), apps }
+        Authenticator { node, tokens: Seen::default(), apps, owner: None }
+    }
+
+    /// Also accepts the tokens of `owner`.
+    #[must_use]
+    pub fn with_owner(self, owner: Option<Owner>) -> Authenticator {
+        Authenticator { owner, ..self }
     }
 
     /// Returns whether `presented` has the form of an access token or of an application's token.
@@ -287,9 +298,12 @@ impl Authenticator {
 
     /// Returns the bearer of a token that `peer` has presented.
     pub async fn bearer(&self, presented: &str, peer: SocketAddr) -> Result<Caller, Rejection> {
-        let caller = match presented.starts_with(APP_TOKEN_PREFIX) {
-            true => self.application(presented),
-            false => {
+        let caller = match &self.owner {
+            Some(owner) if presented.starts_with(owner::MARK) => {
+                owner.check(presented).map(|hash| Caller(Identity::Owner(Some(hash))))
+            }
+            _ if presented.starts_with(APP_TOKEN_PREFIX) => self.application(presented),
+            _ => {
                 let token = token::check(&self.node, &self.tokens, presented).await;
                 token.map(|token| Caller(Identity::Token(Arc::new(token))))
             }
@@ -331,7 +345,10 @@ impl Authenticator {
                 token::check_again(&self.node, &self.tokens, &token.id).await.map(drop)
             }
             Identity::App(app) => self.application(&app.token).map(drop),
-            Identity::Owner | Identity::User(_) | Identity::Anonymous => Ok(()),
+            Identity::Owner(Some(hash)) => {
+                self.owner.as_ref().map_or(Ok(()), |owner| owner.revalidate(*hash))
+            }
+            Identity::Owner(None) | Identity::User(_) | Identity::Anonymous => Ok(()),
         }
     }
 }

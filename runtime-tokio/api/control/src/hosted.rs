@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use super::backup_state::Backups;
 use super::concealment::filter_reply;
 use super::joining_state::Joining;
+use super::owner::Owner;
 use super::protocol::cluster::Answer;
 use super::protocol::ranges::EtcdDoc;
 use super::protocol::{Failure, ItemDoc, Reply, ValueDoc};
@@ -60,6 +61,8 @@ pub struct Hosted {
     pub scrubber: Option<Scrubber>,
     /// Its part in unattended joining, while it runs and this is the main store.
     pub joining: Option<Joining>,
+    /// The owner's credentials. Set only for the main store of a running node.
+    pub owner: Option<Owner>,
     /// The mesh's main store, if this is a secondary store.
     pub first: Option<Node>,
     /// The reason why the store is closed to writes, if it is.
@@ -129,6 +132,7 @@ impl Hosted {
             backups: None,
             scrubber: None,
             joining: None,
+            owner: None,
             first,
             closed: None,
             provers: Provers::default(),

@@ -46,6 +46,7 @@ pub mod mounts;
 pub mod names;
 mod naming;
 mod nodes;
+pub mod owner;
 mod peer_reports;
 mod pipeline;
 #[doc(hidden)]

@@ -24,6 +24,7 @@ use super::audit;
 use super::date::{now_ms, utc};
 use super::failures::write_failure;
 use super::hosted::{Hosted, Replies, send};
+use super::owner::Owner;
 use super::protocol::properties::Audit;
 use super::protocol::token::{TokenAnswer, TokenAsk, TokenDoc};
 use super::protocol::{Failure, Reply};
@@ -98,7 +99,21 @@ pub(super) async fn answer(
             deleted.map_err(|error| write_failure(hosted, error))?;
             send(replies, Reply::Token(TokenAnswer::Revoked { id, name })).await
         }
+        TokenAsk::Owner { replace } => {
+            let owner = owner_of(hosted)?;
+            let token = if replace { owner.replace() } else { owner.token() }?;
+            send(replies, Reply::Token(TokenAnswer::Owner { token })).await
+        }
+        TokenAsk::SignIn { token } => {
+            let (url, code) = owner_of(hosted)?.create_code(token)?;
+            send(replies, Reply::Token(TokenAnswer::SignIn { url, code })).await
+        }
     }
+}
+
+fn owner_of(hosted: &Hosted) -> Result<&Owner, Failure> {
+    let message = "the owner's token is for all stores of a running node: leave out `--store`";
+    hosted.owner.as_ref().ok_or_else(|| Failure::usage(message))
 }
 
 /// A cache of the tokens that clients have presented. A token's record is not read again while its

@@ -1,10 +1,10 @@
 //! Authentication and authorization. Every request passes through this module before its handler
 //! runs.
 //!
-//! A browser sends requests from any site's pages to any address that it can reach, including
-//! loopback. So a request without a token must name a host that belongs to the node (which defeats
-//! DNS rebinding), and its `Origin`, if present, must be the node itself (which defeats cross-site
-//! requests).
+//! A request has the rights of its token, wherever it comes from. The metrics need none, and a
+//! browser sends requests from any site's pages to any address that it can reach. So such a request
+//! must name a host that belongs to the node (which defeats DNS rebinding), and its `Origin`, if
+//! present, must be the node itself (which defeats cross-site requests).
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -19,17 +19,13 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use quorate_core::apps::words::Wrong;
-use tokio::sync::OnceCell;
-use tokio::task::spawn_blocking;
 use tracing::{Instrument, Span, info_span};
 
 use super::Front;
 use super::content::require_complete;
 use super::memory::{Charge, hold_response};
 use super::operation::{MatchedOperation, Permission};
-use super::owner::owners_process;
 use super::problem::Problem;
-use super::proxies::{Process, is_relayed};
 use quorate_control::access::connections::Connection;
 use quorate_control::access::{self, Denial, Rejection, Resource, Written};
 use quorate_control::audit::Initiator;
@@ -41,66 +37,16 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Interval at which the token of a waiting request is checked again.
 const REVALIDATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Which callers may use a listener without a token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Auth {
-    /// The node's user and root on the same machine, unless they connect through a proxy or tunnel.
-    #[default]
-    Owner,
-    /// Every caller needs a token.
-    Token,
-}
-
-/// A connection's peer and local addresses, and its authentication settings.
+/// A connection's peer and local addresses.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionInfo {
-    peer: SocketAddr,
-    here: SocketAddr,
+    pub(super) peer: SocketAddr,
+    pub(super) here: SocketAddr,
     /// Whether the connection uses TLS, so that the client has verified the host name against the
     /// certificate.
-    secure: bool,
-    auth: Auth,
-    is_consul: bool,
-    /// The peer's process, if it belongs to the node's user or root. Looked up once per connection,
-    /// and only when a request has no token.
-    owners_process: Arc<OnceCell<Option<Process>>>,
+    pub(super) secure: bool,
     /// Its place among the listener's connections.
     pub(super) place: Option<Arc<Connection>>,
-}
-
-impl ConnectionInfo {
-    pub(super) fn new(
-        peer: SocketAddr,
-        here: SocketAddr,
-        secure: bool,
-        auth: Auth,
-    ) -> ConnectionInfo {
-        ConnectionInfo {
-            peer,
-            here,
-            secure,
-            auth,
-            is_consul: false,
-            owners_process: Arc::default(),
-            place: None,
-        }
-    }
-
-    /// Returns whether the node's user or root made this request directly.
-    async fn is_from_owner(&self, request: &Parts) -> bool {
-        let ConnectionInfo { peer, here, auth, .. } = *self;
-        if auth == Auth::Token || !peer.ip().to_canonical().is_loopback() {
-            return false;
-        }
-        let look_up = || async move {
-            spawn_blocking(move || owners_process(peer, here)).await.unwrap_or(None)
-        };
-        let process = *self.owners_process.get_or_init(look_up).await;
-        let process =
-            if self.is_consul { process.map(Process::at_consul_listener) } else { process };
-        process.is_some_and(|process| !is_relayed(process, request, here.port()))
-    }
 }
 
 /// The paths that a listener serves even when it is full.
@@ -119,13 +65,12 @@ impl Deref for Caller {
 }
 
 impl Caller {
-    /// Authenticates a request. A token takes precedence, even if the node's owner sent it.
+    /// Authenticates a request.
     async fn of(state: &Front, ends: &ConnectionInfo, request: &Parts) -> Result<Caller, Problem> {
-        let caller = match request.headers.get(header::AUTHORIZATION) {
-            Some(authorization) => bearer(state, authorization, ends.peer).await?,
-            None if ends.is_from_owner(request).await => access::Caller::OWNER,
-            None => return Ok(Caller::default()),
+        let Some(authorization) = request.headers.get(header::AUTHORIZATION) else {
+            return Ok(Caller::default());
         };
+        let caller = bearer(state, authorization, ends.peer).await?;
         if let Some(Err(full)) = ends.place.as_ref().map(|place| place.authenticated())
             && !PROBES.contains(&request.uri.path())
         {
@@ -296,8 +241,7 @@ async fn serve(
 /// Checks that the request's sender may read everything. Used by the Consul listener, which has no
 /// route table.
 pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<Caller, Problem> {
-    let ends = ConnectionInfo { is_consul: true, ..connection_info(parts)? };
-    check_host_and_origin(&ends, &parts.headers)?;
+    let ends = connection_info(parts)?;
     let caller = Caller::of(state, &ends, parts).await?;
     let admitted = caller.admit(Permission::ReadAll, &parts.method);
     if admitted.is_err() {
@@ -331,18 +275,13 @@ async fn admit(
     if needs == Permission::Nothing {
         return Ok(());
     }
-    match check_host_and_origin(&ends, &parts.headers) {
-        // The console explains how to authenticate, so serve it under any host name, as
-        // unauthenticated.
-        Err(_) if needs == Permission::Whoever => {
-            parts.extensions.insert(Caller::default());
-            return Ok(());
-        }
-        meant => meant?,
+    // Another site's page cannot know a token.
+    if needs == Permission::Host && !parts.headers.contains_key(header::AUTHORIZATION) {
+        check_host_and_origin(&ends, &parts.headers)?;
     }
     let Some(operation) = operation else { return Ok(()) };
     let caller = match Caller::of(state, &ends, parts).await {
-        Err(_) if matches!(needs, Permission::Whoever | Permission::Host) => Caller::default(),
+        Err(_) if needs == Permission::Host => Caller::default(),
         caller => caller?,
     };
     let authorized = caller.admit(operation.needs, &parts.method);
@@ -350,7 +289,7 @@ async fn admit(
     authorized?;
     // The query and body of a proxied call belong to the target program, and are not validated
     // here.
-    if !matches!(needs, Permission::Host | Permission::Whoever | Permission::Call) {
+    if !matches!(needs, Permission::Host | Permission::Call) {
         operation.check_query(parts.uri.query().unwrap_or_default())?;
         if !parts.method.is_safe() {
             require_complete(&parts.headers)?;
@@ -393,12 +332,7 @@ pub(super) fn confined(why: &Wrong) -> Problem {
 }
 
 /// Checks that the request is addressed to this node and does not come from another site's page.
-/// Requests with a token are exempt, because another site's page cannot know a token.
 fn check_host_and_origin(ends: &ConnectionInfo, headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.contains_key(header::AUTHORIZATION) { Ok(()) } else { hosts(ends, headers) }
-}
-
-fn hosts(ends: &ConnectionInfo, headers: &HeaderMap) -> Result<(), Problem> {
     let mut hosts = headers.get_all(header::HOST).iter();
     let host = hosts.next().filter(|_| hosts.next().is_none()).and_then(|host| host.to_str().ok());
     let host = host.and_then(|host| host.parse::<Authority>().ok());
@@ -435,9 +369,8 @@ fn is_ours(host: &str, ends: &ConnectionInfo) -> bool {
 fn token_required(method: &Method) -> Problem {
     let what = if method.is_safe() { "read" } else { "write" };
     let message = format!(
-        "a token is required to {what} here: create one with `quorate token create`. Only the \
-         user who owns the node may need none: on the node's machine, without a proxy or tunnel, and \
-         unless the node runs with `--http-auth token`"
+        "a token is required to {what} here: create one with `quorate token create`. The node's \
+         owner has one in the data directory, as in `curl -H @DATA/http.headers`"
     );
     Problem::new(StatusCode::UNAUTHORIZED, Code::Refused, message)
         .with(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))
@@ -445,7 +378,7 @@ fn token_required(method: &Method) -> Problem {
 
 /// Converts a token failure into a 401 response. Other failures, where the node could not verify
 /// the token, are passed through.
-fn invalid_token(why: Failure) -> Problem {
+pub(super) fn invalid_token(why: Failure) -> Problem {
     if why.code != Code::Refused {
         return why.into();
     }

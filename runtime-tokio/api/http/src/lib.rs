@@ -6,7 +6,7 @@
 //!
 //! - `problem`: error responses.
 //! - `operation`: the description of an API operation.
-//! - `proxies`, `owner`, `memory` and `access`: authentication, and the calls to the shared access policy.
+//! - `memory` and `access`: authentication, and the calls to the shared access policy.
 //! - `extract`: the key or prefix that a request addresses.
 //! - `tags`: entity tags and conditional requests.
 //! - `content`: media types and encodings.
@@ -60,10 +60,8 @@ mod metrics;
 mod mirrors;
 mod openapi;
 mod operation;
-mod owner;
 mod problem;
 mod proofs;
-mod proxies;
 mod pubsub;
 mod registry;
 mod revisions;
@@ -90,11 +88,11 @@ use quorate_control::access::Authenticator;
 use quorate_control::date::now_ms;
 use quorate_control::execute::execute;
 use quorate_control::hosted::{Hosted, REPLY_QUEUE};
+use quorate_control::owner::Owner;
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_runtime_tokio::node::stores::FIRST;
 use tokio_util::sync::CancellationToken;
 
-pub use access::Auth;
 use calls::Calls;
 pub use cors::Origins;
 pub use listener::{Door, Listen};
@@ -131,18 +129,18 @@ impl Deref for Front {
 
 impl Front {
     fn new(hosted: Hosted) -> Front {
-        let apps = hosted.apps.clone();
-        Front::of(hosted, FIRST, apps)
+        let (apps, owner) = (hosted.apps.clone(), hosted.owner.clone());
+        Front::of(hosted, FIRST, apps, owner)
     }
 
     /// Creates the handler state for the store named `store`.
-    fn of(hosted: Hosted, store: &str, apps: Option<Apps>) -> Front {
+    fn of(hosted: Hosted, store: &str, apps: Option<Apps>, owner: Option<Owner>) -> Front {
         let services = hosted.services.as_ref();
         let calls = services.map(|services| {
             Calls::new(hosted.node.clone(), services.known()).with_zones(services.clone())
         });
         Front(Arc::new(Shared {
-            authenticator: Authenticator::new(hosted.node.clone(), apps),
+            authenticator: Authenticator::new(hosted.node.clone(), apps).with_owner(owner),
             hosted: Arc::new(hosted),
             store: store.to_owned(),
             measured: RequestStats::default(),

@@ -2,7 +2,7 @@
 //! router.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tower::{Layer, Service, ServiceExt, service_fn};
 use tower_http::cors::CorsLayer;
 use tracing::{Instrument, Span, debug, info, warn};
 
-use super::access::{Auth, ConnectionInfo};
+use super::access::ConnectionInfo;
 use super::console::Root;
 use super::cors::Origins;
 use super::hangup::{HangupStream, Waiting};
@@ -32,6 +32,7 @@ use super::{Front, consul, router};
 use quorate_control::access::connections::{Connection, Connections};
 use quorate_control::access::log_handshake_failure;
 use quorate_control::hosted::Hosted;
+use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};
 use quorate_runtime_tokio::net::with_backlog;
 use quorate_runtime_tokio::task;
@@ -65,60 +66,44 @@ pub struct Listen {
 pub struct Door {
     /// The address that the listener is bound to.
     pub address: SocketAddr,
+    /// The URL at which this machine reaches it.
+    pub url: String,
+    /// Set for the listener that the owner's clients find by themselves.
+    owner: Option<Owner>,
     stopping: CancellationToken,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Door {
-    /// Starts serving the HTTP API for `hosted`. Returns `None` if the address cannot be bound and
-    /// was not configured explicitly.
-    pub async fn open(listen: Listen, hosted: Hosted) -> Result<Option<Door>, Failure> {
-        Door::open_with(listen, Auth::default(), hosted).await
-    }
-
-    /// Like [`Door::open`], but with an explicit authentication mode.
-    pub async fn open_with(
+    /// Starts serving the HTTP API for `hosted`, also to the pages of `origins`. Returns `None` if
+    /// the address cannot be bound and was not configured explicitly.
+    pub async fn open(
         listen: Listen,
-        auth: Auth,
-        hosted: Hosted,
-    ) -> Result<Option<Door>, Failure> {
-        Door::open_with_cors(listen, auth, &Origins::default(), hosted).await
-    }
-
-    /// Like [`Door::open_with`], but pages of these origins may send requests that have a token.
-    pub async fn open_with_cors(
-        listen: Listen,
-        auth: Auth,
         origins: &Origins,
         hosted: Hosted,
     ) -> Result<Option<Door>, Failure> {
         let (branches, cors) = (Arc::new(StoreRouters::new(&hosted)), origins.layer());
+        let owner = hosted.owner.clone();
         let front = Front::new(hosted);
         let stopping = front.stopping.clone();
-        let first = router::router(front);
-        let door =
-            Door::open_for(listen, Routers { first, branches, tls: None, auth, cors }).await?;
+        let routers = Routers { first: router::router(front), branches, tls: None, cors };
+        let door = Door::open_for(listen, routers, owner).await?;
         Ok(door.map(|door| Door { stopping, ..door }))
     }
 
     /// Starts serving the Consul-compatible API for the service catalogue of `hosted`.
     pub async fn open_for_consul(address: String, hosted: Hosted) -> Result<Option<Door>, Failure> {
-        Door::open_for_consul_with(address, Auth::default(), hosted).await
-    }
-
-    /// Like [`Door::open_for_consul`], but with an explicit authentication mode.
-    pub async fn open_for_consul_with(
-        address: String,
-        auth: Auth,
-        hosted: Hosted,
-    ) -> Result<Option<Door>, Failure> {
         let listen = Listen { address, asked_for: true, certificate: None };
         let (first, branches) = (consul::router(Front::new(hosted)), Arc::default());
-        Door::open_for(listen, Routers { first, branches, tls: None, auth, cors: None }).await
+        Door::open_for(listen, Routers { first, branches, tls: None, cors: None }, None).await
     }
 
-    async fn open_for(listen: Listen, routers: Routers) -> Result<Option<Door>, Failure> {
+    async fn open_for(
+        listen: Listen,
+        routers: Routers,
+        owner: Option<Owner>,
+    ) -> Result<Option<Door>, Failure> {
         let Listen { address, asked_for, certificate } = listen;
         let tls = certificate.map(Tls::new).transpose()?.map(Arc::new);
         let listener = match TcpListener::bind(&address).await.and_then(with_backlog) {
@@ -134,8 +119,17 @@ impl Door {
         };
         let address =
             listener.local_addr().map_err(|error| Failure::new(Code::Listen, error.to_string()))?;
+
+        // Before the first response, so that a client that is refused finds the new token.
+        let url = local_url(if tls.is_some() { "https" } else { "http" }, address);
+        if let Some(Err(failure)) = owner.as_ref().map(|owner| owner.listen(url.clone())) {
+            warn!(%failure, "the owner's clients will not find a token");
+        }
+
         let server = Door {
             address,
+            url,
+            owner,
             stopping: CancellationToken::new(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -157,20 +151,33 @@ impl Door {
 
     /// Stops accepting connections, ends streams and waits, and lets other requests finish.
     pub async fn close(self) {
+        self.owner.iter().for_each(Owner::stop);
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
     }
 }
 
+/// Returns a URL of the listener at `address` that no other process of this machine can have.
+fn local_url(scheme: &str, mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        let is_v6_only = address.is_ipv6()
+            && std::fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|it| it.starts_with(b"1"));
+        address.set_ip(match is_v6_only {
+            true => IpAddr::V6(Ipv6Addr::LOCALHOST),
+            false => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        });
+    }
+    format!("{scheme}://{address}")
+}
+
 /// The router for the node and its main store, the routers for secondary stores, and the listener's
-/// TLS and authentication settings.
+/// TLS and CORS settings.
 #[derive(Clone)]
 struct Routers {
     first: Router,
     branches: Arc<StoreRouters>,
     tls: Option<Arc<Tls>>,
-    auth: Auth,
     cors: Option<Arc<CorsLayer>>,
 }
 
@@ -217,8 +224,7 @@ async fn serve(
 ) {
     let Ok(here) = stream.local_addr() else { return };
     let _ = stream.set_nodelay(true);
-    let mut ends = ConnectionInfo::new(peer, here, routers.tls.is_some(), routers.auth);
-    ends.place = Some(place);
+    let ends = ConnectionInfo { peer, here, secure: routers.tls.is_some(), place: Some(place) };
     let Some(tls) = &routers.tls else {
         return serve_requests(stream, ends, routers, stop.clone()).await;
     };
@@ -368,11 +374,10 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(if waits { 60 } else { 1 })).await;
             "here"
         });
-        let routers =
-            Routers { first, branches: Arc::default(), tls: None, auth: Auth::Owner, cors: None };
+        let routers = Routers { first, branches: Arc::default(), tls: None, cors: None };
         tokio::spawn(serve_requests(
             server,
-            ConnectionInfo::new(here, here, false, Auth::Owner),
+            ConnectionInfo { peer: here, here, secure: false, place: None },
             routers,
             stop,
         ));

@@ -143,13 +143,11 @@ impl Generator {
         match needs {
             Permission::Nothing | Permission::Host | Permission::Whoever => {}
             Permission::Owner => {
-                let note = "Available only to the user who owns the node, on the node's machine or with its admin token.";
+                let note = "Available only to the user who owns the node, with the owner's token or an admin token.";
+                described["security"] = json!([{ "token": [] }]);
                 described["description"] = json!(note);
             }
-            _ => {
-                // The owner needs no token.
-                described["security"] = json!([{ "token": [] }, {}]);
-            }
+            _ => described["security"] = json!([{ "token": [] }]),
         }
         described
     }

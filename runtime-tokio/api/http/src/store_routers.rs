@@ -20,6 +20,7 @@ use super::Front;
 use super::problem::Problem;
 use super::router::router;
 use quorate_control::hosted::{Hosted, Provers};
+use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};
 
 const ALL: &str = "/v1/stores/";
@@ -31,6 +32,7 @@ const PAGES: &str = "/stores/";
 pub(super) struct StoreRouters {
     stores: Option<Stores>,
     apps: Option<Apps>,
+    owner: Option<Owner>,
     provers: Provers,
     routers: Mutex<BTreeMap<PathBuf, (Node, Router)>>,
 }
@@ -40,6 +42,7 @@ impl StoreRouters {
         StoreRouters {
             stores: hosted.stores.clone(),
             apps: hosted.apps.clone(),
+            owner: hosted.owner.clone(),
             provers: hosted.provers.clone(),
             routers: Mutex::default(),
         }
@@ -91,7 +94,7 @@ impl StoreRouters {
         let Opened { node, data } = opened;
         let (_, router) = routers.entry(data.clone()).or_insert_with(|| {
             let hosted = Hosted::further(node.clone(), data, first).with_provers(&self.provers);
-            (node, router(Front::of(hosted, name, self.apps.clone())))
+            (node, router(Front::of(hosted, name, self.apps.clone(), self.owner.clone())))
         });
         Some((router.clone(), Uri::from_parts(parts).ok()?))
     }

@@ -12,7 +12,7 @@ use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
 use quorate_dns::lan::LanDiscovery;
 use quorate_dns::{Nodes, Server};
-use quorate_http::{Auth, Door};
+use quorate_http::Door;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::task;
 use tokio::sync::watch;
@@ -32,8 +32,6 @@ pub(super) struct DiscoveryConfig {
     pub(super) dns: Option<String>,
     /// The listen address for the Consul-compatible API.
     pub(super) consul: Option<String>,
-    /// Which clients of the Consul-compatible API need an access token.
-    pub(super) consul_auth: Auth,
     /// The path of the Prometheus `file_sd` file.
     pub(super) file_sd: Option<PathBuf>,
     /// The listener for etcd clients.
@@ -90,8 +88,7 @@ impl Discovery {
             discovery._file = Some(AbortOnDropHandle::new(saver));
         }
         if let Some(address) = &wanted.consul {
-            discovery.consul =
-                Door::open_for_consul_with(address.clone(), wanted.consul_auth, hosted).await?;
+            discovery.consul = Door::open_for_consul(address.clone(), hosted).await?;
         }
         Ok(discovery)
     }

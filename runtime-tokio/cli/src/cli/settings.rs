@@ -19,7 +19,7 @@ use quorate_control::joining::{JoinConfig, Secret};
 use quorate_control::protocol::Failure;
 use quorate_control::session::act_as_owner;
 use quorate_core::mirror::books::Terms;
-use quorate_http::{Auth, Certificate, Origins};
+use quorate_http::{Certificate, Origins};
 
 use flags::Up;
 use resolver::{Origin, Resolved, Resolver};
@@ -57,7 +57,6 @@ pub(super) struct Settings {
     pub(super) http: String,
     /// Whether `http` was set explicitly rather than defaulted.
     pub(super) http_is_explicit: bool,
-    pub(super) http_auth: Auth,
     pub(super) http_origins: Origins,
     pub(super) certificate: Option<Certificate>,
     /// How long history is retained before it is pruned automatically.
@@ -101,7 +100,7 @@ impl Settings {
         let http = found.one(&table::HTTP)?;
         let http_is_explicit = found.origin() != Origin::Default;
         let certificate = groups::certificate(found)?;
-        let http_auth = found.one(&table::HTTP_AUTH)?;
+        found.one(&table::HTTP_AUTH)?;
         let http_origins = Origins::parse(&found.all(&table::HTTP_ORIGINS)?).unwrap_or_default();
         let prune = found.optional(&table::PRUNE)?;
         let audit_keep = found.one(&table::AUDIT_KEEP)?;
@@ -114,7 +113,6 @@ impl Settings {
             lan: found.one(&table::LAN)?,
             dns: found.optional(&table::DNS)?,
             consul: found.optional(&table::CONSUL)?,
-            consul_auth: http_auth,
             file_sd: found.path(&table::FILE_SD),
             etcd: groups::etcd_listener(found)?,
             ingress: groups::ingress(found)?,
@@ -136,7 +134,6 @@ impl Settings {
             peers,
             http,
             http_is_explicit,
-            http_auth,
             http_origins,
             certificate,
             prune,

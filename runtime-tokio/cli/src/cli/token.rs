@@ -11,6 +11,7 @@ use super::input::blob;
 use super::output::{Output, Show};
 use super::text::{line, utc};
 use quorate_control::date::now_ms;
+use quorate_control::owner::sign_in_link;
 use quorate_control::protocol::token::{Rate, TokenAnswer, TokenAsk, TokenDoc};
 use quorate_control::protocol::{Blob, Request};
 
@@ -48,6 +49,12 @@ pub(super) enum TokenCommand {
         /// The token's id from `quorate token list`, or the token itself
         id: String,
     },
+    /// Print the token of the node's owner, which can do everything on this node
+    Owner {
+        /// Replace it first. This also signs the owner's browsers out
+        #[arg(long)]
+        replace: bool,
+    },
 }
 
 pub(super) fn request(command: TokenCommand) -> Request {
@@ -59,6 +66,7 @@ pub(super) fn request(command: TokenCommand) -> Request {
         }
         TokenCommand::List => TokenAsk::List,
         TokenCommand::Revoke { id } => TokenAsk::Revoke { id },
+        TokenCommand::Owner { replace } => TokenAsk::Owner { replace },
     };
     Request::Token { ask: request }
 }
@@ -70,6 +78,8 @@ impl Show for TokenAnswer {
                 writeln!(out, "{token}")?;
                 out.print_note("this token cannot be shown again: store it like a password")
             }
+            TokenAnswer::Owner { token } => writeln!(out, "{token}"),
+            TokenAnswer::SignIn { url, code } => writeln!(out, "{}", sign_in_link(url, code)),
             TokenAnswer::Listed(token) => token.show(out),
             TokenAnswer::Revoked { id, name } => {
                 let name = line(&Blob::from(name.as_bytes()));

@@ -1,7 +1,7 @@
 //! `quorate up`: runs a node until it receives a stop signal. Also implements `quorate mirror
 //! serve`.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +62,7 @@ use quorate_control::backup_state::Backups;
 use quorate_control::failures::{data_dir_failure, host_code, store_failure};
 use quorate_control::hosted::{EtcdStats, Hosted, Provers};
 use quorate_control::joining::{self, Joining};
+use quorate_control::owner::{Owner, sign_in_link};
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::scrub::{self, Scrubber};
 use quorate_control::server::Server;
@@ -121,7 +122,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
         let whole = parts.start(data, progress, &leaving, for_apps).await?;
         server.serve(whole.hosted(data));
         let listener = start_http(&set, whole.hosted(data)).await?;
-        drop(listener.as_ref().map(|it| url.send(local_url(scheme, it.address))));
+        drop(listener.as_ref().map(|it| url.send(it.url.clone())));
         let discovery = Discovery::open(&set.discovery, whole.hosted(data)).await?;
         Ok::<_, Failure>((whole, listener, discovery))
     };
@@ -178,14 +179,6 @@ fn restart_if_it_repairs(data: &Path, failure: Failure) -> Failure {
     if awaits_rebuild(data) { restart::after(failure) } else { failure }
 }
 
-/// Returns the URL at which this machine reaches a listener.
-fn local_url(scheme: &str, mut address: SocketAddr) -> String {
-    if address.ip().is_unspecified() {
-        address.set_ip(Ipv4Addr::LOCALHOST.into());
-    }
-    format!("{scheme}://{address}")
-}
-
 /// Reads and validates the rollout settings file.
 fn read_rollout(path: &Path) -> Result<rollout::settings::Settings, Failure> {
     let wrong = |error: &dyn std::error::Error| Failure::usage(error.to_string());
@@ -227,6 +220,7 @@ struct Daemon {
     backups: Backups,
     scrubber: Scrubber,
     joining: Joining,
+    owner: Owner,
     provers: Provers,
     etcd: Arc<EtcdStats>,
     /// The client of a registry in etcd.
@@ -292,6 +286,7 @@ impl StartConfig<'_> {
                 apps.as_ref().map(RunningApps::handle),
             ),
             _secrets: background(Secrets::new(&node).share(needs_secrets)),
+            owner: Owner::open(node.clone(), data),
             node,
             running,
             rollout,
@@ -440,6 +435,7 @@ impl Daemon {
             backups: Some(self.backups.clone()),
             scrubber: Some(self.scrubber.clone()),
             joining: Some(self.joining.clone()),
+            owner: Some(self.owner.clone()),
             first: None,
             closed: None,
             provers: self.provers.clone(),
@@ -614,7 +610,7 @@ async fn hand_over(node: &Node) {
 
 /// Prints the startup banner: the node's id and addresses, and how to add a machine.
 async fn banner(
-    Daemon { node, joining, .. }: &Daemon,
+    Daemon { node, joining, owner, .. }: &Daemon,
     data: &Path,
     (http, discovery): (Option<(&str, SocketAddr)>, &Discovery),
     output: &mut Output,
@@ -649,6 +645,12 @@ async fn banner(
     );
     if let Some((scheme, http)) = http {
         text.push_str(&format!("http     {scheme}://{http}\n"));
+        // Anything but a terminal may be a log that others read.
+        let console = match output.is_terminal() {
+            true => owner.create_code(None).map(|(url, code)| sign_in_link(&url, &code))?,
+            false => "`quorate console` signs you in".to_owned(),
+        };
+        text.push_str(&format!("console  {console}\n"));
     }
     for (name, address) in discovery.addresses() {
         if let Some(address) = address {
@@ -729,5 +731,5 @@ async fn start_http(settings: &Settings, hosted: Hosted) -> Result<Option<Door>,
     let (address, asked_for) = (settings.http.clone(), settings.http_is_explicit);
     let certificate = settings.certificate.clone();
     let listen = Listen { address, asked_for, certificate };
-    Door::open_with_cors(listen, settings.http_auth, &settings.http_origins, hosted).await
+    Door::open(listen, &settings.http_origins, hosted).await
 }

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 
 use crate::cluster::joined;
-use crate::http::{Answer, request};
-use crate::process::{TestNode, begin_registry, external_registry};
+use crate::http::{Answer, STRANGER, request};
+use crate::process::{TestNode, begin_registry, external_registry, owner_header};
 
 const HTTP: [&str; 2] = ["--http", "127.0.0.1:0"];
-const STRANGER: &str = "X-Forwarded-For: 192.0.2.1";
 const SHOP: &str = r#"{ "run": ["sh", "-c", "echo $SECRET; exec sleep 1000"],
                         "env": { "SECRET": "hush" }, "ttl": "2s" }"#;
 
@@ -73,8 +72,8 @@ async fn the_routes_do_what_the_commands_do() {
     }
     assert_eq!(until(&node, "/v1/apps/shop/logs?lines=1", "hush").await.body, "hush\n");
     let mut stream = TcpStream::connect(node.http()).unwrap();
-    write!(stream, "GET /v1/apps/shop/logs/watch HTTP/1.1\r\nHost: {}\r\n\r\n", node.http())
-        .unwrap();
+    let owner = owner_header(&node.http());
+    write!(stream, "GET /v1/apps/shop/logs/watch HTTP/1.1\r\nHost: node\r\n{owner}\r\n").unwrap();
     let event =
         BufReader::new(stream).lines().map(Result::unwrap).find(|it| it.starts_with("data:"));
     assert!(event.unwrap().contains("hush"));
@@ -115,8 +114,8 @@ async fn a_token_reads_only_the_status_and_a_stranger_nothing() {
         let path = path.replace("{name}", "shop").replace("{node}", &node.id);
         for method in operations.as_object().unwrap().keys().map(|method| method.to_uppercase()) {
             let status = |header| request(&node.http(), &method, &path, &[header], "").status;
-            let refused = [STRANGER, &narrow, "Origin: http://example.org"].map(status);
-            assert_eq!(refused, [401, 403, 403], "{method} {path}");
+            let refused = [STRANGER, &narrow].map(status);
+            assert_eq!(refused, [401, 403], "{method} {path}");
             readable.extend((status(&full) != 403).then(|| format!("{method} {path}")));
         }
     }

@@ -19,7 +19,13 @@ async fn uses_two_nodes(interpreter: &str, test: &str) {
     });
     ada.admit(&ben);
     ben.synced().await;
+    // The client finds each node's token as it finds those of `quorate dev`.
+    let dev = tempfile::tempdir().unwrap();
+    for (node, name) in [(&ada, "n1"), (&ben, "n2")] {
+        std::os::unix::fs::symlink(&node.data, dev.path().join(name)).unwrap();
+    }
     let mut client = Command::new(interpreter)
+        .env("QUORATE_DEV_DIR", dev.path())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(test))
         .args([&ada, &ben].map(|node| format!("http://{}", node.http())))

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
 use crate::http::request;
-use crate::process::TestNode;
+use crate::process::{TestNode, owner_header};
 
 /// Number of readers that reconnect repeatedly. `QUORATE_READERS` overrides it.
 const READERS: usize = 100;
@@ -29,7 +29,7 @@ pub(crate) struct Stream {
 impl Stream {
     /// Opens a stream that resumes after the event `id`. Returns `None` if the node is unreachable.
     pub(crate) fn open(to: &str, path: &str, id: &str) -> Option<Stream> {
-        Stream::open_as("", to, path, id)
+        Stream::open_as(&owner_header(to), to, path, id)
     }
 
     /// Like `open`, with the authorization header `who`.
@@ -282,8 +282,7 @@ async fn miss_nothing(proxied: bool) {
     let nodes = members.each_ref().map(TestNode::http);
     let proxy = proxied.then(|| Proxy::before(&nodes));
     let addresses = proxy.as_ref().map_or_else(|| nodes.clone(), |proxy| proxy.addresses.clone());
-    // A token spares the node from looking up each connection's owner among all sockets of the
-    // machine.
+    // Readers change nodes, and every node accepts this token.
     let token = members[0].run(&["token", "create", "test"]).ok();
     let token = format!("Authorization: Bearer {}\r\n", token.trim());
     for node in &members {

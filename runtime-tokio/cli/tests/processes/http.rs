@@ -1,14 +1,17 @@
 //! The HTTP API.
 
 mod consul;
-mod proxies;
+mod owner;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use serde_json::Value as Json;
 
-use crate::process::TestNode;
+use crate::process::{TestNode, owner_header};
+
+/// Among the headers of a [`request`], keeps it from having a token.
+pub(crate) const STRANGER: &str = "X-Stranger: yes";
 
 /// Starts a node that serves HTTP.
 fn place() -> TestNode {
@@ -35,12 +38,16 @@ impl Answer {
     }
 }
 
-/// Sends one request on a new connection.
+/// Sends one request on a new connection, as the node's owner unless `headers` name another sender.
 pub(crate) fn request(to: &str, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
     let mut stream = TcpStream::connect(to).unwrap();
     let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.iter().any(|header| header.starts_with("Host:")) {
         head.push_str(&format!("Host: {to}\r\n"));
+    }
+    let senders = [STRANGER, "Authorization:", "X-Consul-Token:"];
+    if !headers.iter().any(|header| senders.iter().any(|it| header.starts_with(it))) {
+        head.push_str(&owner_header(to));
     }
     headers.iter().for_each(|header| head.push_str(&format!("{header}\r\n")));
     write!(stream, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
@@ -140,6 +147,7 @@ fn a_client_that_has_stopped_sending_is_answered() {
     let node = place();
     let mut stream = TcpStream::connect(node.http()).unwrap();
     let head = "PUT /v1/stores/main/keys/a HTTP/1.1\r\nHost: 127.0.0.1\r\n";
+    let head = format!("{head}{}", owner_header(&node.http()));
     write!(stream, "{head}Content-Length: 1\r\n\r\n1").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     let mut answer = String::new();
@@ -205,6 +213,7 @@ fn a_body_that_is_too_large_is_refused_before_it_comes() {
     let node = place();
     let mut stream = TcpStream::connect(node.http()).unwrap();
     let head = "PUT /v1/stores/main/keys/a HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n";
+    let head = format!("{head}{}", owner_header(&node.http()));
     write!(stream, "{head}Expect: 100-continue\r\nContent-Length: 999999999999\r\n\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -212,23 +221,32 @@ fn a_body_that_is_too_large_is_refused_before_it_comes() {
 }
 
 #[test]
-fn requests_from_other_hosts_origins_and_proxies_are_refused() {
+fn the_pages_of_other_sites_cannot_read_the_metrics() {
     let node = place();
     let http = node.http();
-    let keys = "/v1/stores/main/keys";
-    let status = |headers: &[&str]| request(&http, "GET", keys, headers, "").status;
-    assert_eq!(status(&[]), 200);
-    assert_eq!(status(&["Host: quorate.example"]), 421, "DNS rebinding");
-    assert_eq!(status(&["Origin: http://quorate.example"]), 403, "a page from elsewhere");
-    assert_eq!(status(&[&format!("Origin: http://{http}")]), 200);
-    assert_eq!(status(&["X-Forwarded-For: 192.0.2.1"]), 401, "a client behind a proxy");
-    let elsewhere = ["X-Forwarded-For: 192.0.2.1", "Host: quorate.example"];
+    let status = |header: &str| request(&http, "GET", "/metrics", &[STRANGER, header], "").status;
+    assert_eq!(status(&format!("Origin: http://{http}")), 200);
+    assert_eq!(status("Host: quorate.example"), 421, "DNS rebinding");
+    assert_eq!(status("Origin: http://quorate.example"), 403, "a page from elsewhere");
+    let elsewhere = [STRANGER, "Host: quorate.example"];
     assert_eq!(request(&http, "GET", "/livez", &elsewhere, "").status, 200);
-    assert_eq!(request(&http, "GET", "/metrics", &elsewhere, "").status, 421);
-    let page = request(&http, "GET", "/", &elsewhere[1..], "");
+    let page = request(&http, "GET", "/", &elsewhere, "");
     assert!(
         page.status == 200 && page.body.contains("main.js"),
         "the console must load, to offer its sign-in form"
     );
     assert!(!page.body.contains(&node.id[..10]), "and nothing else: {page:?}");
+}
+
+#[test]
+fn the_page_has_only_relative_links() {
+    let node = place();
+    node.run(&["store", "create", "orders"]).ok();
+    for (path, root) in [("/", "./"), ("/stores/orders", "../"), ("/stores/orders/", "../../")] {
+        let page = request(&node.http(), "GET", path, &[], "").body;
+        assert!(page.contains(&format!("src=\"{root}console/")), "{path}: {page}");
+        for attribute in ["href", "src", "action"] {
+            assert!(!page.contains(&format!("{attribute}=\"/")), "{path}: {page}");
+        }
+    }
 }

@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::process::TestNode;
+use crate::process::{TestNode, owner_header};
 
 const ONE: &str = include_str!("certificate/one.pem");
 const TWO: &str = include_str!("certificate/two.pem");
@@ -28,9 +28,8 @@ fn ask(to: &str, certificate: &str) -> std::io::Result<String> {
     let name = ServerName::try_from("node.example").unwrap();
     let connection = ClientConnection::new(Arc::new(config), name).unwrap();
     let mut stream = StreamOwned::new(connection, TcpStream::connect(to)?);
-    stream.write_all(
-        b"GET /v1/stores/main/keys/k HTTP/1.1\r\nHost: node.example\r\nConnection: close\r\n\r\n",
-    )?;
+    let head = "GET /v1/stores/main/keys/k HTTP/1.1\r\nHost: node.example\r\nConnection: close\r\n";
+    stream.write_all(format!("{head}{}\r\n", owner_header(to)).as_bytes())?;
     let mut answer = String::new();
     // The server may close the connection without a TLS close_notify.
     match stream.read_to_string(&mut answer) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
 
-use crate::http::{Answer, request};
+use crate::http::{Answer, STRANGER, request};
 use crate::process::TestNode;
 use crate::stores::until;
 
@@ -44,12 +44,11 @@ fn the_addresses_of_the_status_page_lead_to_the_console() {
 #[test]
 fn the_console_is_served_to_anyone_and_learns_what_its_user_may_do() {
     let node = place(&[]);
-    let stranger = "X-Forwarded-For: 192.0.2.1";
     for (path, root) in [("/", "."), ("/console", "."), ("/console/", "..")] {
-        let shell = get(&node, path, &[stranger]);
+        let shell = get(&node, path, &[STRANGER]);
         assert!(shell.header("content-security-policy").unwrap().starts_with("default-src 'self'"));
         let script = between(&shell.body, " src=\"", "\"").strip_prefix(root).unwrap();
-        let script = get(&node, script, &[stranger]);
+        let script = get(&node, script, &[STRANGER]);
         assert_eq!(script.header("content-type"), Some("text/javascript; charset=utf-8"));
     }
     assert_eq!(get(&node, "/console/another-version/main.js", &[]).status, 404);
@@ -64,14 +63,13 @@ fn the_console_is_served_to_anyone_and_learns_what_its_user_may_do() {
         session(&[&bearer]),
         json!({ "owner": false, "writes": false, "token": "ops", "dev": false })
     );
-    assert_eq!(session(&[stranger])["status"], 401);
+    assert_eq!(session(&[STRANGER])["status"], 401);
 }
 
 #[test]
 fn the_status_view_needs_a_token_for_the_whole_store() {
     let node = place(&[]);
-    let stranger = "X-Forwarded-For: 192.0.2.1";
-    assert_eq!(get(&node, "/console/status", &[stranger]).status, 401);
+    assert_eq!(get(&node, "/console/status", &[STRANGER]).status, 401);
     let token = |args: &[&str]| {
         let made = node.run(&[&["token", "create", "ops", "--read-only"], args].concat()).ok();
         format!("Authorization: Bearer {}", made.trim())

@@ -1,6 +1,6 @@
 //! Write-only tokens, cross-origin requests, batches, and the confirmation of destructive routes.
 
-use crate::http::request;
+use crate::http::{STRANGER, request};
 use crate::process::TestNode;
 
 const KEYS: &str = "/v1/stores/main/keys";
@@ -59,7 +59,7 @@ fn a_listed_origin_needs_a_token() {
     assert_eq!(send("OPTIONS", "/v1/stores/other/keys/a", &[listed, preflight]), (200, true));
     assert!(!send("OPTIONS", KEYS, &["Origin: https://app.example.evil", preflight]).1);
     assert_eq!(send("GET", KEYS, &[listed, &token]), (200, true));
-    assert_eq!(send("GET", KEYS, &[listed]), (403, true));
+    assert_eq!(send("GET", KEYS, &[listed, STRANGER]), (401, true));
     assert_eq!(send("GET", "/v1/stores/none/keys", &[listed, &token]), (404, true));
 }
 

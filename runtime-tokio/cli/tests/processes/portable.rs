@@ -10,7 +10,6 @@ use quorate_platform::process::{is_running, parent};
 use serde_json::json;
 
 use crate::cluster::joined;
-use crate::http::request;
 use crate::process::TestNode;
 
 /// Limit for each condition. It only matters when a test fails.
@@ -125,14 +124,4 @@ async fn what_a_linux_node_has_applied_is_refused_in_the_status() {
         linux.until_shop(&sentence, |shop| shop.to_string().contains(&sentence)).await;
         linux.run(&["app", "remove", "shop"]).ok();
     }
-}
-
-/// Needs `lsof`.
-#[test]
-fn the_owner_needs_no_token_unless_a_proxy_relays_the_request() {
-    let node = portable(&["--http", "127.0.0.1:0"]);
-    let put = |headers| request(&node.http(), "PUT", "/v1/stores/main/keys/a", headers, "1");
-    let direct = put(&[]);
-    assert_eq!(direct.status, 200, "is lsof installed? {direct:?}");
-    assert_eq!(put(&["Via: 1.1 proxy"]).status, 401);
 }

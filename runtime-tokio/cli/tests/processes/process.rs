@@ -7,6 +7,7 @@ pub(crate) mod conditions;
 mod secondary;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -14,6 +15,7 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
@@ -21,6 +23,21 @@ use tokio::net::TcpSocket;
 
 /// Timeout for a polled condition.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The data directory of the node that last had each address of the HTTP API or of Consul's.
+static LISTENERS: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
+
+/// Returns the header line with the token of the owner of the node at `address`. It is empty for any
+/// other address.
+pub(crate) fn owner_header(address: &str) -> String {
+    let data = LISTENERS.lock().unwrap().get(address).cloned();
+    // A node with only Consul's API has no `http.headers`, and a rotation outdates `owner.token`.
+    let read = |file: &str| std::fs::read_to_string(data.as_ref()?.join(file)).ok();
+    let found = read("http.headers")
+        .and_then(|headers| headers.lines().next().map(str::to_owned))
+        .or_else(|| Some(format!("Authorization: Bearer {}", read("owner.token")?.trim())));
+    found.map_or_default(|header| format!("{header}\r\n"))
+}
 
 /// Returns the pause after a poll that `began` then. Without it, polling would take most of the
 /// processor time.
@@ -229,6 +246,9 @@ impl TestNode {
         assert!(!line.is_empty(), "the node did not start: {}", self.log());
         let banner: Json = serde_json::from_str(&line).unwrap();
         let listens = banner["listens"].as_str().unwrap().to_owned();
+        for address in ["http", "consul"].into_iter().filter_map(|name| banner[name].as_str()) {
+            LISTENERS.lock().unwrap().insert(address.to_owned(), self.data.clone());
+        }
         self.up = Some(RunningNode { child, listens, banner, reserved });
     }
 

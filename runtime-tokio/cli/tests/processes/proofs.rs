@@ -196,5 +196,7 @@ async fn javascript_verifies_what_an_untrusted_node_serves() {
     ben.synced().await;
     let test = Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients/javascript/test-proofs.js");
     let arguments = [format!("http://{}", ben.http()), root.to_string()];
-    Done::of(&Command::new("node").arg(test).args(arguments).output().unwrap()).ok();
+    let mut node = Command::new("node");
+    node.env("QUORATE_DATA", &ben.data).arg(test).args(arguments);
+    Done::of(&node.output().unwrap()).ok();
 }

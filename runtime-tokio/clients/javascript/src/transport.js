@@ -1,12 +1,13 @@
 // Sends requests: failover between nodes, and the rule for repeating a request.
 
 import { IN_DOUBT, NotConnectedError, QuorateError, isRefusal, isTransient, ours } from './errors.js';
+import { ownerHeaders } from './owner.js';
 import { MIN_PAUSE_MS, after, now, onAbort } from './timing.js';
 import { MAX_DOCUMENT_BYTES, duration, parse, several, tooLarge } from './wire.js';
 
 /**
  * @typedef {object} ClientOptions
- * @property {string} [token] An access token.
+ * @property {string} [token] An access token. Without one, the client finds the owner's for a node on this machine.
  * @property {number} [timeoutMs] The time for which a node may be silent.
  * @property {typeof fetch} [fetch] Replaces the global `fetch`, for example to trust a private certificate authority.
  * @property {(error: QuorateError) => void} [onRetry] Receives the failures that watches, locks and renewals retry.
@@ -251,7 +252,7 @@ export class Exchange {
 /** A set of nodes, and the state that all parts of a client share. */
 export class Transport {
   #closed = new AbortController();
-  /** @type {Record<string, string>} */
+  /** @type {Record<string, string> | undefined} */
   #headers;
   /** @type {typeof fetch} */
   #fetch;
@@ -276,7 +277,7 @@ export class Transport {
     // `fetch` would quote the token in its own error.
     if (/[^ -~]/.test(authorization))
       throw new TypeError('the token contains a line break or another invalid character');
-    this.#headers = token === undefined ? {} : { Authorization: authorization };
+    this.#headers = token === undefined ? undefined : { Authorization: authorization };
     this.#fetch = send ?? ((url, init) => fetch(url, init));
     this.#onRetry = onRetry;
   }
@@ -332,6 +333,7 @@ export class Transport {
    * Sends a request to one node, once.
    * @param {Request} request
    * @param {string} node
+   * @returns {Promise<Exchange>}
    */
   async open(request, node) {
     request.signal?.throwIfAborted();
@@ -345,11 +347,16 @@ export class Transport {
       Math.min(timeoutMs, Math.max(deadline - now(), MIN_PAUSE_MS)),
       this.closed,
     );
+    const credential = () => this.#headers ?? ownerHeaders(node);
+    const sent = credential();
     try {
-      await exchange.send(this.#fetch, this.#headers);
+      await exchange.send(this.#fetch, sent);
       return exchange;
     } catch (error) {
       exchange.close();
+      // A node that has just restarted has a new token, and has done nothing.
+      const isOutdated = exchange.status === 401 && credential().Authorization !== sent.Authorization;
+      if (isOutdated && !(request.body instanceof Upload)) return this.open(request, node);
       throw error;
     }
   }

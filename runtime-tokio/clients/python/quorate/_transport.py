@@ -21,6 +21,7 @@ from urllib.parse import quote, urlencode
 
 from . import _wire
 from ._errors import ConnectionLostError, NotConnectedError, QuorateError, is_refusal, is_transient
+from ._owner import owner_headers
 from ._runtime import Body, Connection, Flag, Head, Node, Runtime, now
 
 if TYPE_CHECKING:
@@ -281,7 +282,8 @@ class Transport:
         """Sends a request to one node, once. Raises `QuorateError` unless the response is a success."""
         self._check_open(request)
         timeout = min(request.timeout or self.timeout, max(request.deadline - now(), MIN_PAUSE_S))
-        headers = {"Host": node.authority, "Accept-Encoding": "identity", **self._headers, **request.headers}
+        credential = self._credential(node)
+        headers = {"Host": node.authority, "Accept-Encoding": "identity", **credential, **request.headers}
         if isinstance(request.body, AsyncIterator):
             headers["Transfer-Encoding"] = "chunked"
         elif request.body is not None:
@@ -304,7 +306,14 @@ class Transport:
             return response
         with response:
             failure = await response.failure()
+        # A node that has just restarted has a new token, and has done nothing.
+        is_outdated = head.status == HTTPStatus.UNAUTHORIZED and self._credential(node) != credential
+        if is_outdated and not isinstance(request.body, AsyncIterator):
+            return await self.open(request, node)
         raise failure
+
+    def _credential(self, node: Node) -> Mapping[str, str]:
+        return self._headers or owner_headers(str(node))
 
     def _check_open(self, request: Request) -> None:
         if self.closed.is_set() and not request.cleanup:

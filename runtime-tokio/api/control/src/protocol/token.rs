@@ -10,7 +10,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use super::properties::{Properties, read, store_write};
+use super::properties::{Properties, change, read, store_write};
 use super::tagged::tagged;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,6 +33,14 @@ pub enum TokenAsk {
     Revoke {
         id: String,
     },
+    /// Returns the owner's token, after replacing it if asked to.
+    Owner {
+        replace: bool,
+    },
+    /// Creates a code that the console exchanges for `token`, or else for the owner's rights.
+    SignIn {
+        token: Option<String>,
+    },
 }
 
 impl TokenAsk {
@@ -40,6 +48,10 @@ impl TokenAsk {
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
             TokenAsk::List => read(),
+            TokenAsk::Owner { replace: false } | TokenAsk::SignIn { .. } => read().online(),
+            TokenAsk::Owner { replace: true } => {
+                change().online().audited("replace token", "owner")
+            }
             // The handler writes the audit line itself, so that the line can include the new token's
             // id.
             TokenAsk::Create { .. } => store_write(),
@@ -65,6 +77,14 @@ tagged! { "answer", JsonSchema
         Revoked {
             id: String,
             name: String,
+        },
+        Owner {
+            token: String,
+        },
+        /// The node's URL on its own machine, and a code that signs in once.
+        SignIn {
+            url: String,
+            code: String,
         },
     }
 }

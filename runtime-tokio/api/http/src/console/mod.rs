@@ -17,7 +17,7 @@ pub(super) mod status;
 
 use std::sync::LazyLock;
 
-use axum::http::{HeaderName, HeaderValue, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json};
 use quorate_control::protocol::Failure;
@@ -26,7 +26,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Front;
-use super::access::Caller;
+use super::access::{Caller, invalid_token};
 use super::operation::Permission;
 use super::problem::Problem;
 use files::FILES;
@@ -74,6 +74,12 @@ pub(super) struct ConsoleSession {
     dev: bool,
 }
 
+/// What a sign-in code was exchanged for.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ConsoleToken {
+    token: String,
+}
+
 /// Responds with the empty page that loads the console. Its links are relative, so a proxy may
 /// serve the node under any path.
 pub(super) async fn shell(uri: Uri, of_store: Option<Extension<Root>>) -> Response {
@@ -110,6 +116,18 @@ pub(super) async fn reload_notice() -> Response {
 /// Redirects from an address below `/page/` to the current version of a file.
 pub(super) fn redirect_to(file: &str) -> Redirect {
     Redirect::temporary(&format!("..{}{file}", *FOLDER))
+}
+
+pub(super) async fn sign_in(
+    front: Front,
+    headers: HeaderMap,
+) -> Result<Json<ConsoleToken>, Problem> {
+    let code = headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
+    let code = code.and_then(|it| it.strip_prefix("Bearer "));
+    let token = front.hosted.owner.as_ref().zip(code).and_then(|(owner, code)| owner.redeem(code));
+    let message = "this link has been used, or has expired: `quorate console` prints a new one";
+    let token = token.ok_or_else(|| invalid_token(Failure::refused(message)))?;
+    Ok(Json(ConsoleToken { token }))
 }
 
 pub(super) async fn session(front: Front, caller: Caller) -> Json<ConsoleSession> {

@@ -1,8 +1,8 @@
 //! The routes of the console, the metrics and the health probes.
 
 use super::common::LIST_QUERY;
-use crate::operation::Permission::{Host, Nothing, ReadAll, Whoever};
-use crate::operation::{Operation, get};
+use crate::operation::Permission::{Host, Nothing, ReadAll};
+use crate::operation::{Operation, get, post};
 use crate::routing::erased;
 use crate::schemas::of;
 use crate::{console, health, metrics};
@@ -12,7 +12,7 @@ const MOVED: (&str, &str) = ("307", "`Location` has the file's current address")
 const PROBE_FAILED: (&str, &str) = ("503", "The probe has failed");
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    get("/", "page", Whoever)
+    get("/", "page", Nothing)
         .summary("Get the web console")
         .handler(|| erased(console::shell))
         .query(PAGE_QUERY)
@@ -44,6 +44,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Get the web console")
         .handler(|| erased(console::shell))
         .gives("text/html"),
+    post("/console/sign-in", "consoleSignIn", Nothing)
+        .summary("Exchange the code of a sign-in link, sent as a bearer token, for a token")
+        .handler(|| erased(console::sign_in))
+        .returns(of::<console::ConsoleToken>),
     get("/console/session", "consoleSession", ReadAll)
         .summary("Get the caller's name, and which of the console's actions it may take")
         .handler(|| erased(console::session))

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate_control::dev::{LOCK, request};
+use quorate_control::owner::sign_in_link;
 use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::sample;
 use crate::cli::output::{Output, note};
+use crate::cli::remote::console::create_code;
 use crate::cli::signals::{listen, listen_unless_ignored, next};
 
 pub(in crate::cli) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -35,6 +37,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const USAGE: &str = "
+Open a node's console:       quorate dev n2 console
 Run any command on a node:   quorate dev n1 reg put colour green
 Inject faults:               quorate dev kill|pause|partition n1
 Undo them:                   quorate dev heal
@@ -161,6 +164,12 @@ async fn serve(
         sample::apply(&nodes[0].data).await?;
     }
     if !output.is_json() {
+        // Anything but a terminal may be a log that others read.
+        if output.is_terminal() {
+            let (url, code) = create_code(&nodes[0].data, None).await?;
+            let link = sign_in_link(&url, &code);
+            output.raw(format!("\nThe console of n1:           {link}\n").as_bytes())?;
+        }
         output.raw(if has_sample { sample::USAGE } else { "" }.as_bytes())?;
         output.raw(USAGE.as_bytes())?;
     }

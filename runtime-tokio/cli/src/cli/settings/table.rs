@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_backup::Retention;
-use quorate_http::Auth;
 
 use super::setting::{Setting, list, path, settings, single, switch};
 use super::values;
@@ -34,9 +33,8 @@ settings! {
     NO_AUTO_NAME: bool = switch();
     /// The address of the HTTP API, console and metrics; port 0 picks a free port, `off` disables HTTP
     HTTP: String = single("ADDR", values::host_and_port_or_off).default("127.0.0.1:4480");
-    /// HTTP authentication: with `owner`, the node's user and root on this machine need no access token; with
-    /// `token`, every client needs one
-    HTTP_AUTH: Auth = single("MODE", values::owner_or_token).default("owner");
+    /// Every HTTP client needs a token, so the only mode is `token`
+    HTTP_AUTH: () = single("MODE", values::only_token).default("token");
     /// Let pages of this origin use the API with a token (CORS), such as `https://app.example.org` (repeatable)
     HTTP_ORIGINS: String = list("ORIGIN", values::origin).flag("http-origin");
     /// Serve HTTPS with this TLS certificate chain (PEM)

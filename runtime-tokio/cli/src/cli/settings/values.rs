@@ -10,7 +10,7 @@ use quorate_core::content::scrub::MIN_STEP_BYTES;
 use quorate_core::mirror::books::NEW_STORE_BYTES;
 use quorate_core::mux::upload::LEAST_BYTES_PER_S;
 use quorate_core::providers::LIFE_RANGE_MS;
-use quorate_http::{Auth, Origins};
+use quorate_http::Origins;
 use quorate_runtime_tokio::node::cluster::TimingBounds;
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
@@ -130,11 +130,13 @@ pub(super) fn node_name(name: &str) -> Result<String, Failure> {
     names::validate(name).map(|()| name.to_owned())
 }
 
-pub(super) fn owner_or_token(text: &str) -> Result<Auth, Failure> {
+pub(super) fn only_token(text: &str) -> Result<(), Failure> {
     match text {
-        "owner" => Ok(Auth::Owner),
-        "token" => Ok(Auth::Token),
-        _ => Err(Failure::usage("expected `owner` or `token`")),
+        "token" => Ok(()),
+        _ => Err(Failure::usage(
+            "every HTTP client needs a token: remove this setting, and give the clients that had \
+             none a token from `quorate token create`",
+        )),
     }
 }
 

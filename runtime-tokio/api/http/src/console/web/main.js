@@ -9,7 +9,7 @@ import { focusView, frame, setMenu } from './parts/frame.js';
 import { empty, heading, loaded } from './parts/layout.js';
 import { SECTIONS, usedSections } from './sections.js';
 import { html, render } from './vendor/lit-html/lit-html.js';
-import { needsSignIn, signInView, watchSession } from './views/sign-in.js';
+import { followLink, needsSignIn, signInView, watchSession } from './views/sign-in.js';
 
 function page() {
   const session = watchSession();
@@ -44,8 +44,11 @@ function notFoundView() {
   return [heading({ title: 'Not found' }), empty('There is no such view, or you may not see it.')];
 }
 
+await followLink();
 resolveAliases();
 addEventListener('hashchange', () => {
+  // A link that is pasted into an open console does not load the page again.
+  followLink().then((wasLink) => wasLink && location.reload());
   resolveAliases();
   setMenu(false);
   scrollTo(0, 0);

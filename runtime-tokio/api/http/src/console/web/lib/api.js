@@ -8,7 +8,8 @@ export const IS_SECONDARY = STORE !== 'main';
 /** The console's own routes, which each store has. */
 export const CONSOLE = IS_SECONDARY ? `/stores/${STORE}/console` : '/console';
 /** It includes the root, because one proxy may serve several nodes. */
-const TOKEN_KEY = `quorate-token${ROOT}${IS_SECONDARY ? `/stores/${STORE}` : ''}`;
+const MAIN_TOKEN_KEY = `quorate-token${ROOT}`;
+const TOKEN_KEY = `${MAIN_TOKEN_KEY}${IS_SECONDARY ? `/stores/${STORE}` : ''}`;
 /** Longer than the node waits for a leader, so that its explanation arrives. */
 const READ_TIMEOUT_MS = 15_000;
 /** The `Date` header has whole seconds, and arrives late. */
@@ -43,21 +44,24 @@ export function hasStatus(error, ...statuses) {
   return error instanceof ApiError && statuses.includes(error.status);
 }
 
-// `quorate console` passes a token in the address, where it must not stay.
-const passed = /^#token=(qrt_\w+)$/.exec(location.hash)?.[1];
-if (passed) {
-  saveToken(passed);
-  history.replaceState(null, '', '#/overview');
-}
-
 export function savedToken() {
-  return sessionStorage.getItem(TOKEN_KEY);
+  const main = sessionStorage.getItem(MAIN_TOKEN_KEY);
+  return sessionStorage.getItem(TOKEN_KEY) ?? (isOwners(main) ? main : null);
 }
 
 /** @param {string | null} token */
 export function saveToken(token) {
+  if (isOwners(savedToken())) sessionStorage.removeItem(MAIN_TOKEN_KEY);
   if (token === null) sessionStorage.removeItem(TOKEN_KEY);
   else sessionStorage.setItem(TOKEN_KEY, token);
+}
+
+/**
+ * The owner's token is valid for every store.
+ * @param {string | null} token
+ */
+function isOwners(token) {
+  return token?.startsWith('qro_') ?? false;
 }
 
 /**
@@ -78,7 +82,7 @@ export function url(parts, ...values) {
 export async function request(method, path, options = {}) {
   const headers = new Headers({ Accept: 'application/json', ...options.headers });
   const token = savedToken();
-  if (token) headers.set('Authorization', `Bearer ${token}`);
+  if (token && !headers.has('Authorization')) headers.set('Authorization', `Bearer ${token}`);
   const doubt = method === 'GET' ? '' : '; the change may or may not have been made';
   const response = await fetch(ROOT + path, { ...options, method, headers }).catch(() => {
     throw new ApiError(`the node is not responding${doubt}`, 0);

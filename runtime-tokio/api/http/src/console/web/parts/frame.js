@@ -71,6 +71,6 @@ function identity(session, status) {
     <p>${session.token ? html`Signed in as <b>${session.token}</b>, ${rights}` : "You are the node's owner"}</p>
     <p><a href="${ROOT}/v1/openapi.json">API</a> · <a href="${ROOT}/metrics">Metrics</a> ·
       <a href="${ROOT}/readyz?verbose">Readiness</a></p>
-    ${session.token ? button('Sign out', signOut) : nothing}
+    ${button('Sign out', signOut)}
   </div>`;
 }

@@ -1,6 +1,6 @@
 // Who is signed in, and the sign-in form.
 
-import { CONSOLE, get, hasStatus, IS_SECONDARY, STORE, savedToken, saveToken } from '../lib/api.js';
+import { CONSOLE, get, hasStatus, IS_SECONDARY, parse, request, STORE, savedToken, saveToken } from '../lib/api.js';
 import { capitalized } from '../lib/format.js';
 import { poll, refresh, SLOW_POLL_MS } from '../lib/live.js';
 import { LOGO } from '../parts/icons.js';
@@ -11,12 +11,24 @@ import { html, nothing } from '../vendor/lit-html/lit-html.js';
 /** Why the last token was refused. */
 let refusal = '';
 
-/**
- * 421: without a token, the node does not trust a host name.
- * @param {unknown} error
- */
+/** @param {unknown} error */
 export function needsSignIn(error) {
-  return hasStatus(error, 401, 403, 421);
+  return hasStatus(error, 401, 403);
+}
+
+/** Exchanges the code of a sign-in link for a token, if the address has one. Returns whether it had. */
+export async function followLink() {
+  const code = /^#code=(\w+)$/.exec(location.hash)?.[1];
+  if (!code) return false;
+  history.replaceState(null, '', '#/overview');
+  try {
+    const response = await request('POST', '/console/sign-in', { headers: { Authorization: `Bearer ${code}` } });
+    saveToken((await parse(response)).token);
+    refusal = '';
+  } catch (error) {
+    refusal = capitalized(/** @type {Error} */ (error).message);
+  }
+  return true;
 }
 
 /** @returns {import('../lib/live.js').Live<Session>} */
@@ -54,8 +66,8 @@ export function signInView() {
     </label>
     <div role="alert">${refusal ? notice('bad', sentence(refusal)) : nothing}</div>
     <button class="primary">Sign in</button>
-    <p class="quiet">The node's owner needs no token in a browser on the node's machine, without a proxy or an SSH
-      tunnel, and can create one for you:</p>
+    <p class="quiet">The node's owner signs in with the first command, and can create a token for you:</p>
+    ${command('quorate console')}
     ${command(`${create} --read-only`)} ${command(IS_SECONDARY ? create : `${create} --admin`)}
   </form></main>`;
 }
