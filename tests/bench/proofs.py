@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import Node
+from quorate_harness import Node, OwnerConnection
 
 ROUNDS = 3
 SAMPLES = 500
@@ -40,7 +40,7 @@ def get(connection: http.client.HTTPConnection, path: str) -> Any:
 
 
 def connect(node: Node) -> http.client.HTTPConnection:
-    connection = http.client.HTTPConnection(node.http)
+    connection = OwnerConnection(node.http, node.data, timeout_s=None)
     get(connection, "keys")
     return connection
 

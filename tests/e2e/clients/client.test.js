@@ -388,7 +388,8 @@ test('a holder knows before its successor starts', async ({ client, connect, pro
 
 test('a holder notices when others end its lock', async ({ client }) => {
   const ended = (path) => async (lock) => {
-    await (await fetch(`${urls[0]}/v1/registry/${path(lock)}`, { method: 'DELETE' })).text();
+    const headers = { Authorization: `Bearer ${token}` };
+    await (await fetch(`${urls[0]}/v1/registry/${path(lock)}`, { method: 'DELETE', headers })).text();
     await lost(lock);
   };
   const run = (name, path, message) =>

@@ -28,6 +28,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(BINARY, tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.start()
+        # A client without a token finds the owner's there.
+        os.environ["QUORATE_DEV_DIR"] = str(cluster.directory)
         cluster.token = cluster.dev("n1", "token", "create", "tests")
         for url in cluster.urls:
             with quorate.Client(url, token=cluster.token) as client:

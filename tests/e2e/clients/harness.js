@@ -57,7 +57,10 @@ async function freePortRange() {
 /** Starts three nodes under `quorate dev`. */
 export async function startCluster() {
   const [binary, port] = [process.env.QUORATE_BINARY, await freePortRange()];
-  const command = ['dev', '--dir', `${mkdtempSync(`${tmpdir()}/cluster-`)}/dev`, '--port', String(port)];
+  const directory = `${mkdtempSync(`${tmpdir()}/cluster-`)}/dev`;
+  // A client without a token finds the owner's there.
+  process.env.QUORATE_DEV_DIR = directory;
+  const command = ['dev', '--dir', directory, '--port', String(port)];
   const supervisor = spawn(binary, command, { stdio: 'ignore' });
   process.on('exit', () => supervisor.kill());
   const dev = async (...rest) => (await promisify(execFile)(binary, [...command, ...rest])).stdout.trim();

@@ -165,6 +165,7 @@ def test_a_holder_notices_when_others_end_its_lock(cluster: Cluster, client: Cli
     revoked, released = client.lock("revoked", ttl=TTL_S), client.lock("released", ttl=TTL_S)
     for path in (f"leases/{revoked.lease}", f"names/released?token={released.token}"):
         request = urllib.request.Request(f"{cluster.urls[0]}/v1/registry/{path}", method="DELETE")
+        request.add_header("Authorization", f"Bearer {cluster.token}")
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).close()
     for lock, reason in ((revoked, "was revoked|another client"), (released, "another client")):
         with fails("lost", match=reason), lock:

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from os.path import getmtime
 from pathlib import Path
 
 from playwright.sync_api import Browser, Locator, Page, expect
@@ -13,6 +14,10 @@ from quorate_harness import TIMEOUT_S, Node, form_cluster, free_address, until
 
 NAMES = ("ada", "ben", "cai")
 MARKUP = "<img src=x onerror=alert(1)>"
+SIGN_IN = """{
+    const token = TOKENS[location.origin];
+    if (token) sessionStorage.setItem('quorate-token', token);
+}"""
 DEFINITIONS = {
     "shop": f"""
         run = ["{sys.executable}", "{Path(__file__).resolve().with_name("console_program.py")}", "{MARKUP}"]
@@ -69,14 +74,18 @@ class Site:
 
         until(f"the audit log has `{action} {subject}`", is_recorded)
 
+    def owner_tokens(self) -> dict[str, str]:
+        """Returns the owner's token of each node that has run, by its URL."""
+        files = sorted([*self.home.glob("*/http.headers"), *self.home.glob("*/*/http.headers")], key=getmtime)
+        return {it.read_text().split()[-1]: it.with_name("owner.token").read_text().strip() for it in files}
+
     @contextmanager
     def console(self, address: str = "", is_remote: bool = False) -> Iterator["Console"]:
         """Opens the console in a new profile, and fails if a script throws or the page's policy blocks anything."""
         with self.browser.new_context(viewport={"width": 1280, "height": 800}) as context:
             context.set_default_timeout(TIMEOUT_S * 1000)
-            if is_remote:
-                # The node never takes a request that a proxy has passed on for its owner's.
-                context.set_extra_http_headers({"X-Forwarded-For": "192.0.2.1"})
+            if not is_remote:
+                context.add_init_script(SIGN_IN.replace("TOKENS", json.dumps(self.owner_tokens())))
             page = context.new_page()
             errors: list[str] = []
             page.on("pageerror", lambda error: errors.append(str(error)))

@@ -231,6 +231,15 @@ def create_and_revoke_a_token(site: Site, console: Console) -> None:
     site.audited("revoke token", "")
 
 
+def sign_in_with_a_link(site: Site, _: Console) -> None:
+    link = site.ada.text("console", "--no-browser")
+    with site.console(link, is_remote=True) as owner:
+        expect(owner.page.get_by_role("banner")).to_contain_text("You are the node's owner")
+        assert "code=" not in owner.page.url
+    with site.console(link, is_remote=True) as latecomer:
+        expect(latecomer.main.get_by_role("alert")).to_contain_text("has been used")
+
+
 def add_a_node(site: Site, console: Console) -> None:
     console.go("Nodes")
     console.press("Add node")
@@ -330,6 +339,7 @@ TASKS = [
     edit_a_registry_key,
     resolve_a_conflict,
     create_and_revoke_a_token,
+    sign_in_with_a_link,
     add_a_node,
     administer_a_node,
     snapshot_and_remove_an_application,

@@ -26,9 +26,15 @@ OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 T = TypeVar("T")
 
 
-def request(method: str, address: str, path: str, body: bytes | None = None) -> bytes:
-    with OPENER.open(urllib.request.Request(f"http://{address}{path}", body, method=method), timeout=10) as response:
+def request(method: str, address: str, path: str, body: bytes | None = None, owner: Node | None = None) -> bytes:
+    sent = urllib.request.Request(f"http://{address}{path}", body, owner.headers if owner else {}, method=method)
+    with OPENER.open(sent, timeout=10) as response:
         return bytes(response.read())
+
+
+def ask(method: str, node: Node, path: str, body: bytes | None = None) -> bytes:
+    """Sends a request to a node's API as its owner."""
+    return request(method, node.http, path, body, node)
 
 
 class Member(Node):
@@ -149,7 +155,7 @@ class Site:
             self.wait("there is a snapshot", lambda: files_of(kind, node.data))
 
     def put(self, node: Member, path: str, value: bytes) -> bytes:
-        return self.wait(f"{node.data.name} accepts {path}", lambda: request("PUT", node.http, path, value))
+        return self.wait(f"{node.data.name} accepts {path}", lambda: ask("PUT", node, path, value))
 
     def leader(self) -> Member:
         def find() -> Member | None:
@@ -177,7 +183,7 @@ class Site:
         self.rows[name] = value
         other = next(other for other in self.nodes if other is not node)
         for store in STORES:
-            self.wait("a peer has the write", partial(request, "GET", other.http, f"/v1/stores/{store}/keys/k/{name}"))
+            self.wait("a peer has the write", partial(ask, "GET", other, f"/v1/stores/{store}/keys/k/{name}"))
 
     def switch_over(self, node: Member) -> None:
         """Makes `node` the leader, and moves the program to it or away from it."""
@@ -201,11 +207,11 @@ class Site:
         def listed(*command: str) -> dict[str, str]:
             return {item["key"]: item["value"] for item in node.documents(*command, "k/") if "key" in item}
 
-        problems = [it for it in json.loads(request("GET", node.http, "/v1/doctor")) if it["warning"] or not it["ok"]]
+        problems = [it for it in json.loads(ask("GET", node, "/v1/doctor")) if it["warning"] or not it["ok"]]
         assert not problems, problems
         for store in STORES:
             assert listed("--store", store, "list") == self.keys[store], f"the store {store} differs"
-            assert request("GET", node.http, f"/v1/stores/{store}/keys/blob"), "the blob is missing"
+            assert ask("GET", node, f"/v1/stores/{store}/keys/blob"), "the blob is missing"
         assert listed("reg", "list", "--local") == self.registry, "the registry differs"
         assert node.data.with_suffix(".runs").read_text() == "ran\n", "the release has not run exactly once"
         assert not node.json("rollout", "status")["held"], "rollouts are paused"

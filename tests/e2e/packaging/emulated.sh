@@ -9,7 +9,7 @@ set -euo pipefail
 [ -f "${1:-}" ] || fail "usage: $0 BINARY"
 binary=$(realpath "$1")
 if [ $$ != 1 ]; then
-    debian iproute2 lsof procps qemu-user
+    debian iproute2 procps qemu-user
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     work=$work unshare --map-root-user --mount --net --pid --fork --kill-child --mount-proc "$0" "$binary"

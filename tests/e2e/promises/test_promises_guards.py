@@ -11,9 +11,8 @@ from trace_nodes import ENVIRONMENT
 
 
 def ask(address: str, method: str, path: str, body: str | None = None, **headers: str) -> tuple[int, bytes]:
-    """The `Host` has no port, which would give a forwarder away."""
     with closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
-        connection.request(method, path, body, {"Host": "127.0.0.1", **headers})
+        connection.request(method, path, body, headers)
         response = connection.getresponse()
         return response.status, response.read()
 
@@ -51,7 +50,7 @@ class Relays(Case):
         (neighbour,) = self.cluster("n")
         nodes = [node, neighbour]
         for target, at in zip(nodes, self.forward(node, [it.http for it in nodes]), strict=True):
-            self.assertEqual(ask(target.http, "GET", "/v1/apps")[0], 200)
+            self.assertEqual(ask(target.http, "GET", "/v1/apps")[0], 401)
             self.assertEqual(ask(at, "GET", "/v1/apps")[0], 401)
             token = target.json("token", "create", "remote", "--admin")["token"]
             self.assertEqual(ask(at, "GET", "/v1/apps", Authorization=f"Bearer {token}")[0], 200)
@@ -77,7 +76,7 @@ class Relays(Case):
         self.await_ready(node)
         put = json.dumps({"key": "YQ==", "value": "Yg=="})
         path = "/v1/call/store/v3/kv/put"
-        until("the call is refused", lambda: b"must log in" in ask(node.http, "POST", path, put)[1])
+        until("the call is refused", lambda: b"must log in" in ask(node.http, "POST", path, put, **node.headers)[1])
         self.assertFalse(node.succeeds("reg", "get", "a"))
 
     def test_a_forwarded_client_is_no_trusted_proxy(self) -> None:

@@ -64,7 +64,7 @@ class Network(Case):
         self.assertLess(time.monotonic() - began, 30, "the limit would make it 100 s")
 
     def test_a_token_with_a_prefix_cannot_name_an_application(self) -> None:
-        (node,) = self.cluster("a", "--http-auth", "token")
+        (node,) = self.cluster("a")
         whole = "Bearer " + node.json("token", "create", "whole")["token"]
         narrow = "Bearer " + node.json("token", "create", "narrow", "--prefix", "orders.")["token"]
         node.request("POST", "/v1/events/orders.new?app=shop", "order", Authorization=whole)
@@ -175,7 +175,7 @@ class Traces(Case):
         exports: list[bytes] = []
         url = self.enterContext(collector(lambda _, body: exports.append(body)))
         env = ENVIRONMENT | {"OTEL_EXPORTER_OTLP_ENDPOINT": url, "OTEL_BSP_SCHEDULE_DELAY": "100"}
-        nodes = [self.node(name, "--apps", "--http-auth", "token", env=env) for name in "ab"]
+        nodes = [self.node(name, "--apps", env=env) for name in "ab"]
         form_cluster(nodes)
         node = nodes[0]
         token = node.json("token", "create", "client")["token"]

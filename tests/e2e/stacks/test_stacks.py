@@ -14,7 +14,7 @@ import unittest
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 from quorate_harness import until
 from stack_site import StackSite, ip_of, lan, prepare, request, write_busybox_image
@@ -244,7 +244,8 @@ class Stacks(unittest.TestCase):
         until("the worker is restarted", lambda: services() == expected)
         until("the services are measured", lambda: "worker" in site.must(other, "app", "usage", "shop"))
         with site.lan.inside(primary):
-            metrics = urlopen("http://127.0.0.1:4480/metrics").read().decode()
+            headers = site.headers(primary)
+            metrics = urlopen(Request("http://127.0.0.1:4480/metrics", headers=headers)).read().decode()
         self.assertIn('quorate_stack_service_restarts_total{app="shop",service="worker"} 1', metrics)
         self.assertIn('quorate_stack_service_memory_bytes{app="shop",service="db"}', metrics)
         until(

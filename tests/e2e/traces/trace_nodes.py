@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import quorate_harness
-from quorate_harness import TIMEOUT_S, retry
+from quorate_harness import OwnerConnection, retry
 
 ENVIRONMENT = {"PATH": os.environ["PATH"]}
 """Without the caller's collector, proxy and settings."""
@@ -22,7 +22,7 @@ class Node(quorate_harness.Node):
     env = ENVIRONMENT
 
     def connect(self) -> http.client.HTTPConnection:
-        return http.client.HTTPConnection(self.http, timeout=TIMEOUT_S)
+        return OwnerConnection(self.http, self.data)
 
     def request(self, method: str, path: str, body: str | None = None, **headers: str) -> bytes:
         connection = self.connect()

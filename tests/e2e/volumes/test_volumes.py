@@ -13,7 +13,7 @@ from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 from quorate_harness import Failure, Node, free_address, run, until
 from volume_case import BINARY, MB, Case
@@ -298,7 +298,8 @@ class Data(Case):
         self.assertRegex(self.site.status_text(1), r"volume data at data: .* used, each fsync needs 2 replicas")
         self.assertIn("a reply through Quorate", self.site.status_text(1))
         with self.lan.inside(1):
-            metrics = urlopen("http://127.0.0.1:4480/metrics").read().decode()
+            headers = self.site.headers(1)
+            metrics = urlopen(Request("http://127.0.0.1:4480/metrics", headers=headers)).read().decode()
         self.assertIn(f'quorate_volume_used_bytes{{app="{NAME}"}}', metrics)
         self.site.run(1, "app", "check", NAME)
 

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from subprocess import SubprocessError
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 from acme_front import Front
 from playwright.sync_api import sync_playwright
@@ -214,11 +214,13 @@ def the_access_log_has_every_request_and_no_credentials(new_site: NewSite) -> No
     assert [(it["path"], it["status"]) for it in entries()] == expected
     assert [it["node"] for it in entries()[:3]] == [node.id for node in site.nodes]
     assert entries()[0]["referer"] == "https://a.test/page" and primary.id.startswith(entries()[0]["instance"])
-    assert len(json.load(urlopen(f"http://{entry.http}/v1/apps/notes/access-log?lines=2"))) == 2
+    lines = Request(f"http://{entry.http}/v1/apps/notes/access-log?lines=2", headers=entry.headers)
+    assert len(json.load(urlopen(lines))) == 2
     until("they are counted", lambda: entry.json("app", "traffic", "notes")["total"]["requests"] == 4)
     total = entry.json("app", "traffic", "notes")["total"]
     assert total["client_errors"] == 1 and 0 < total["p50_us"] <= total["p99_us"], total
-    assert b'quorate_ingress_latency_seconds_count{app="notes"} 2' in urlopen(f"http://{entry.http}/metrics").read()
+    metrics = urlopen(Request(f"http://{entry.http}/metrics", headers=entry.headers)).read()
+    assert b'quorate_ingress_latency_seconds_count{app="notes"} 2' in metrics
 
     until("they are followed", lambda: "/half" in follower.log.read_text())
     primary.kill()

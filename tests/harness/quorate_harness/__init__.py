@@ -3,6 +3,7 @@
 from .etcd import Etcd
 from .figures import record, report
 from .node import DevCluster, Node, form_cluster, form_mesh
+from .owner import OwnerConnection, owner_headers
 from .paths import ROOT, TARGET
 from .ports import accepts_connections, free_address, free_port
 from .process import CommandError, Process, require, run
@@ -18,6 +19,7 @@ __all__ = [
     "Etcd",
     "Failure",
     "Node",
+    "OwnerConnection",
     "Process",
     "Proxy",
     "accepts_connections",
@@ -25,6 +27,7 @@ __all__ = [
     "form_mesh",
     "free_address",
     "free_port",
+    "owner_headers",
     "record",
     "report",
     "require",

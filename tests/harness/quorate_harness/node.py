@@ -10,6 +10,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any, Self
 
+from .owner import owner_headers
 from .ports import free_port
 from .process import Process, attempt, checked, run
 from .waiting import TIMEOUT_S, Failure, retry, until
@@ -51,6 +52,11 @@ class Node(Process):
         self.id = ""
         self.address = ""
         self.http = ""
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """Makes an HTTP request the owner's, until the node restarts."""
+        return owner_headers(self.data)
 
     def command(self, *arguments: object) -> list[str]:
         return [*map(str, (self.binary, "--data", self.data, *arguments))]
@@ -146,7 +152,8 @@ class DevCluster(Process):
         super().__init__(directory / "dev.log")
         self.port = free_port(14)
         self.urls = [f"http://127.0.0.1:{self.port + 10 + n}" for n in (1, 2, 3)]
-        self._command = [binary, "dev", "--dir", directory / "dev", "--port", self.port]
+        self.directory = directory / "dev"
+        self._command = [binary, "dev", "--dir", self.directory, "--port", self.port]
 
     def start(self) -> None:
         self.spawn(*self._command)

@@ -22,7 +22,7 @@ echo 'post_hooks: []' >generator.yml
 openapi-python-client generate --path openapi.json --config generator.yml --meta none --output-path generated >generator.log 2>&1
 # The generator only warns about a schema that it cannot use.
 if grep -A3 'Unable to process' generator.log; then exit 1; fi
-PYTHONPATH=$work:$PYTHONPATH python3 "$here/tutorial.py" http://127.0.0.1:4481 http://127.0.0.1:4482
+PYTHONPATH=$work:$PYTHONPATH python3 "$here/tutorial.py" a b
 
 # The node under test is a mirror, takes part in rollouts and has a backup schedule, so that those routes do their work.
 # It runs no applications, because random definitions are random commands.
@@ -38,7 +38,7 @@ mkdir backups
 printf 'mirror = true\nmirror_quota = "100MB"\nrollout = "%s"\nbackup = "%s"\n' "$work/rollout.toml" "$work/backups" >c/quorate.toml
 start c 4473
 "$quorate" --data c cluster init >/dev/null
-put() { curl -fsS -o /dev/null -X PUT -d "$2" "http://127.0.0.1:4483/v1/$1"; }
+put() { curl -fsS -H @c/http.headers -o /dev/null -X PUT -d "$2" "http://127.0.0.1:4483/v1/$1"; }
 put stores/main/keys/known 1
 put registry/keys/known 1
 put apps/known '{"run": ["true"]}'
@@ -48,6 +48,7 @@ cp "$here/schemathesis.toml" .
 # A parameter that may be any string has almost no invalid values, which the health check would report.
 fuzz() {
     SCHEMATHESIS_HOOKS=$here/hooks.py schemathesis run openapi.json --url http://127.0.0.1:4483 --seed "${SEED:-1}" \
+        --header "$(head -n 1 c/http.headers)" \
         --max-examples "$examples" --phases examples,coverage,fuzzing --checks all \
         --generation-database none --no-shrink --request-timeout 30 --suppress-health-check filter_too_much "$@"
 }
@@ -55,5 +56,6 @@ fuzz() {
 waits='watch.*|followAppLogs|followAccessLog|followDeploy|listen|waitForLeader|useMirror'
 # These end the cluster or the node's membership, so they come last.
 last='recoverCluster|dissolveCluster|leave'
-fuzz --exclude-operation-id-regex "^($waits|$last)\$"
+# No random code signs in.
+fuzz --exclude-operation-id-regex "^($waits|$last|consoleSignIn)\$"
 fuzz --include-operation-id-regex "^($last)\$"

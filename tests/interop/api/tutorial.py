@@ -1,11 +1,12 @@
 """The tutorial, done with a client that was generated from the OpenAPI document. `cargo xtask test api` starts it.
 
-Usage: tutorial.py URL-OF-A URL-OF-B
+Usage: tutorial.py DATA-OF-A DATA-OF-B
 """
 
 import importlib
 import io
 import sys
+from pathlib import Path
 from typing import Any
 
 generated = importlib.import_module("generated")
@@ -16,8 +17,10 @@ File = importlib.import_module("generated.types").File
 class Node:
     """Calls generated operations by name, and fails on an error response."""
 
-    def __init__(self, url: str) -> None:
-        self.client = generated.Client(base_url=url, headers={"Accept": "application/json"})
+    def __init__(self, data: str) -> None:
+        saved = dict(line.split(": ") for line in Path(data, "http.headers").read_text().splitlines())
+        headers = {"Accept": "application/json", "Authorization": saved["Authorization"]}
+        self.client = generated.Client(base_url=saved["Quorate-Url"], headers=headers)
 
     def call(self, operation: str, *path: str, **arguments: object) -> Any:
         module = importlib.import_module(f"generated.api.default.{operation}")

@@ -154,7 +154,7 @@ def throttling(lab: Lab) -> None:
 def put(node: Node, key: str, value: bytes) -> None:
     """Writes a value of any size."""
     url = f"http://{node.http}/v1/stores/main/keys/{key}"
-    urllib.request.urlopen(urllib.request.Request(url, value, method="PUT"), timeout=TIMEOUT_S).close()
+    urllib.request.urlopen(urllib.request.Request(url, value, node.headers, method="PUT"), timeout=TIMEOUT_S).close()
 
 
 def disks(lab: Lab) -> None:

@@ -97,6 +97,11 @@ class Browser(Process):
         self.call("Page.navigate", {"url": address})
         self.until(f"location.href.startsWith({json.dumps(address)}) && document.readyState === 'complete'")
 
+    def sign_in(self, link: str) -> None:
+        """Follows a link of `quorate console`."""
+        self.call("Page.navigate", {"url": link})
+        self.until("location.protocol === 'http:' && sessionStorage.length > 0")
+
     def picture(self, file: Path) -> None:
         """Takes a picture of the whole page."""
         taken = self.call("Page.captureScreenshot", {"captureBeyondViewport": True})

@@ -89,8 +89,10 @@ def discovered(program: Path, home: Path) -> None:
         until("the program listens", lambda: accepts_connections(port))
         node.run("cluster", "init")
         node.run("service", "register", "site", "--id", "one", "--port", port, "--tag", "metrics")
+        url = f"http://{node.http}/v1/services/prometheus?tag=metrics"
+        token = node.text("token", "create", "prometheus", "--read-only")
         ways = {
-            "http": f"http_sd_configs: [{{ url: 'http://{node.http}/v1/services/prometheus?tag=metrics' }}]",
+            "http": f"http_sd_configs: [{{ url: '{url}', authorization: {{ credentials: {token} }} }}]",
             "file": f"file_sd_configs: [{{ files: ['{home}/quorate.json'] }}]",
         }
         if resolver:
@@ -117,6 +119,7 @@ def check_page(node: Node, home: Path, pictures: Path) -> None:
     address = f"http://{node.http}/#status"
     conflict = "document.querySelector('a.key')?.innerText === 'colour'"
     with Browser(home / "desktop", 1280, 900) as browser:
+        browser.sign_in(node.text("console", "--no-browser"))
         browser.open(address)
         browser.until(conflict)
         browser.picture(pictures / "desktop.png")
@@ -124,6 +127,7 @@ def check_page(node: Node, home: Path, pictures: Path) -> None:
         browser.until(f"!({conflict})")
     for name, width, dark in [("phone", 390, False), ("dark", 1280, True)]:
         with Browser(home / name, width, 844, dark) as browser:
+            browser.sign_in(node.text("console", "--no-browser"))
             browser.open(address)
             browser.until("document.querySelector('table') !== null")
             assert browser.value("document.documentElement.scrollWidth <= innerWidth"), f"{name}: wider than the screen"

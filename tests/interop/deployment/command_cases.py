@@ -15,6 +15,7 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
+from quorate_harness.owner import owner_headers
 from quorate_harness.terminal import Terminal
 
 BACKEND = sys.argv.pop(1)
@@ -388,7 +389,8 @@ def latest_usage() -> tuple[int, int]:
 
 
 def metric(name: str) -> float:
-    with urllib.request.urlopen(f"http://{HTTP}/metrics") as response:
+    request = urllib.request.Request(f"http://{HTTP}/metrics", headers=owner_headers(DATA))
+    with urllib.request.urlopen(request) as response:
         found = re.search(rf'^{name}{{app="shop"}} (\S+)$', response.read().decode(), re.MULTILINE)
     assert found, f"{name} is missing"
     return float(found[1])

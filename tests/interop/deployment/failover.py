@@ -44,7 +44,8 @@ def deploy(nodes: dict[str, Node], home: Path) -> None:
 
 def metrics(node: Node) -> str:
     """Returns the node's metrics."""
-    with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=TIMEOUT_S) as answer:
+    request = urllib.request.Request(f"http://{node.http}/metrics", headers=node.headers)
+    with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
         text: str = answer.read().decode()
         return text
 
@@ -61,6 +62,7 @@ def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
 
     shop = "[...document.querySelectorAll('tbody tr')].find((it) => it.querySelector('a')?.innerText === 'shop')"
     failovers = "document.body.innerText.split('failed over from cai').length"
+    browser.sign_in(nodes["ada"].text("console", "--no-browser"))
     browser.open(f"http://{nodes['ada'].http}/#status")
     browser.until("document.querySelector('tbody tr a')?.innerText === 'worker'")
     nodes["ada"].run("app", "move", "shop", "cai")

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from machines import ADDRESS, Lan, ip_of, run
-from quorate_harness import Failure, until
+from quorate_harness import Failure, owner_headers, until
 
 NAME = "shop"
 # The program's port and the node's HTTP port.
@@ -54,6 +54,10 @@ class Cluster:
 
     def data(self, machine: int) -> Path:
         return self.lan.home / f"n{machine}"
+
+    def headers(self, machine: int) -> dict[str, str]:
+        """Makes an HTTP request the owner's."""
+        return owner_headers(self.data(machine))
 
     def database(self, machine: int) -> Path:
         """Returns the path of the database on a machine, and creates its directory."""

@@ -46,8 +46,9 @@ def by_file(cluster: Cluster, machine: int) -> bool:
     return shows((cluster.data(machine) / "services.json").read_bytes())
 
 
-def by_http(_cluster: Cluster, _machine: int) -> bool:
-    return shows(request("GET", "/v1/services/prometheus", host=HERE, port=HTTP).encode())
+def by_http(cluster: Cluster, machine: int) -> bool:
+    headers = cluster.headers(machine)
+    return shows(request("GET", "/v1/services/prometheus", None, headers, host=HERE, port=HTTP).encode())
 
 
 def shows(answer: bytes, written: Callable[[str], bytes] = str.encode) -> bool:
@@ -73,7 +74,7 @@ def blocking(cluster: Cluster, machine: int, wanted: bool) -> float:
     index = "0"
     with cluster.lan.inside(machine), closing(http.client.HTTPConnection(HERE, CONSUL, timeout=15)) as consul:
         for _ in range(5):
-            consul.request("GET", f"/v1/health/service/web?index={index}&wait=10s")
+            consul.request("GET", f"/v1/health/service/web?index={index}&wait=10s", headers=cluster.headers(machine))
             response = consul.getresponse()
             if shows(response.read()) == wanted:
                 return time.monotonic()
@@ -93,7 +94,7 @@ def change(cluster: Cluster, machine: int, address: str, there: bool) -> None:
     body = json.dumps({"address": address, "port": 8080, "ttl": "5m"}) if there else None
     with cluster.lan.inside(machine):
         path = f"/v1/services/web/instances/web-{address.rpartition('.')[2]}"
-        request("PUT" if there else "DELETE", path, body, host=HERE, port=HTTP)
+        request("PUT" if there else "DELETE", path, body, cluster.headers(machine), host=HERE, port=HTTP)
 
 
 def everywhere(cluster: Cluster) -> bool:

@@ -92,7 +92,8 @@ def sampling(machines: Lan) -> Iterator[list[Sample]]:
 
 def registry(cluster: Cluster, machine: int, method: str, key: str, value: bytes | None = None) -> str:
     with cluster.lan.inside(machine):
-        return request(method, f"/v1/registry/keys/{key}", value, host="127.0.0.1", port=HTTP, timeout_s=30)
+        path, headers = f"/v1/registry/keys/{key}", cluster.headers(machine)
+        return request(method, path, value, headers, host="127.0.0.1", port=HTTP, timeout_s=30)
 
 
 def registry_transfer(cluster: Cluster, size: int, start: Callable[[], object]) -> Transfer:
