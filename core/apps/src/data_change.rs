@@ -11,6 +11,7 @@ use crate::deploy::awaits_first_version;
 use crate::record::View;
 use crate::stack::path::is_within;
 use crate::stack::plan::{Question, Topic};
+use crate::stack::{DIRECTORIES, Stack};
 use crate::words::{Name, Wrong};
 
 /// Checks a definition that comes without a Compose project, so that no plan is reviewed for it.
@@ -31,6 +32,22 @@ pub fn check_keeps_stack(view: &View, next: &Definition) -> Result<(), Wrong> {
         "a stack's services, volumes and files come from its Compose file: run `quorate deploy` in its directory"
             .into(),
     ))
+}
+
+/// Returns the stack that was deployed from the same files as the new stack `next`. Compose names a project after
+/// its directory, so a clone with another name would otherwise start an empty twin.
+#[must_use]
+pub fn same_project<'a>(view: &'a View, next: &Definition) -> Option<&'a Name> {
+    let own = next.stack.as_ref().filter(|_| view.app(&next.name).is_none())?;
+    let directories = own.options.get(DIRECTORIES)?;
+    let is_same = |other: &Stack| {
+        let mut known = other.options.get(DIRECTORIES).into_iter().flatten();
+        let plans = own.plan.as_ref().zip(other.plan.as_ref());
+        known.any(|it| directories.contains(it)) && plans.is_some_and(|(a, b)| a.files == b.files)
+    };
+    view.apps()
+        .find(|(_, it)| it.definition.stack.as_ref().is_some_and(is_same))
+        .map(|(name, _)| name)
 }
 
 /// Returns what the user must still decide before `next` replaces the application's definition. `without` has

@@ -14,8 +14,6 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::definition::Definition;
-use crate::record::View;
 use crate::secret_name::SecretName;
 use crate::words::{Name, Wrong};
 
@@ -123,23 +121,6 @@ impl Local {
 pub fn secret_name(app: &Name, version: u32) -> SecretName {
     let name = format!("{}{version:0SECRET_DIGITS$X}", secret_prefix(app));
     name.parse().expect("an application's name is short, and has letters, digits and hyphens")
-}
-
-/// Returns the stack that was deployed from the same files as the new stack `next`. Compose names a project after
-/// its directory, so a clone with another name would otherwise start an empty twin.
-#[doc(hidden)]
-#[must_use]
-pub fn same_project<'a>(view: &'a View, next: &Definition) -> Option<&'a Name> {
-    let own = next.stack.as_ref().filter(|_| view.app(&next.name).is_none())?;
-    let directories = own.options.get(DIRECTORIES)?;
-    let is_same = |other: &Stack| {
-        let mut known = other.options.get(DIRECTORIES).into_iter().flatten();
-        let plans = own.plan.as_ref().zip(other.plan.as_ref());
-        known.any(|it| directories.contains(it)) && plans.is_some_and(|(a, b)| a.files == b.files)
-    };
-    view.apps()
-        .find(|(_, it)| it.definition.stack.as_ref().is_some_and(is_same))
-        .map(|(name, _)| name)
 }
 
 /// Returns whether `secret` is a name that [`secret_name`] returns for `app`.

@@ -25,6 +25,7 @@ pub mod executable;
 pub mod guard;
 pub mod host_name;
 pub mod images;
+mod interfaces;
 pub mod libraries;
 pub mod output;
 pub mod private;

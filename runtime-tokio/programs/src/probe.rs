@@ -6,7 +6,6 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::ifaddrs::getifaddrs;
-use nix::sys::socket::SockaddrStorage;
 use quorate_core::apps::backend::Port;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::ingress::Http;
@@ -18,6 +17,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::interfaces::ip;
 use crate::relay;
 
 /// Maximum number of bytes read from an HTTP response.
@@ -460,12 +460,6 @@ async fn read_response(stream: TcpStream, into: &mut Response) -> io::Result<()>
 fn interface_addresses() -> Vec<IpAddr> {
     let all = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
     all.filter_map(|address| ip(&address)).collect()
-}
-
-/// Returns the IP address of a socket address, if it has one.
-pub(crate) fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
-    let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
-    v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
 }
 
 /// Returns whether Docker's userland proxy serves this port, as it does for a container that a unit

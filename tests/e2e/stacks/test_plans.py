@@ -140,7 +140,9 @@ class Plans(unittest.TestCase):
         self.quorate("deploy", "--name", "wiki")
         self.assertEqual(self.sh("echo $ADMIN $SALT /pages/*"), "real fine /pages/first")
 
-        self.write("compose.yaml", (self.directory / "compose.yaml").read_text().replace('"name": "wiki"', '"name": "twin"'))
+        self.write(
+            "compose.yaml", (self.directory / "compose.yaml").read_text().replace('"name": "wiki"', '"name": "twin"')
+        )
         self.write("wiki.env", "")
         self.assertIn("already runs as `wiki`", self.questions())
 

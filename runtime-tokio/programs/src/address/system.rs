@@ -19,7 +19,7 @@ use quorate_core::apps::address::{Address, Ip};
 use quorate_core::apps::holding::Seen;
 use tracing::warn;
 
-use crate::probe::ip;
+use crate::interfaces::ip;
 
 const SET_LINK: u16 = 19;
 const NEW_ADDRESS: u16 = 20;

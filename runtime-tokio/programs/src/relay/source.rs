@@ -6,8 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::SockaddrStorage;
 use tokio::net::{TcpSocket, TcpStream};
+
+use crate::interfaces::ip;
 
 /// For a machine with only IPv6. Linux has it without any setup, and it is at least not 127.0.0.1.
 const OTHER_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -34,11 +35,7 @@ fn list() -> io::Result<Vec<IpAddr>> {
         IpAddr::V4(ip) => !ip.is_loopback(),
         IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
     };
-    let ip = |address: SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
-        v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
-    };
-    Ok(up.filter_map(|it| ip(it.address?)).filter(is_usable).collect())
+    Ok(up.filter_map(|it| ip(&it.address?)).filter(is_usable).collect())
 }
 
 /// The first address is the one that lasts: virtual IPs and containers' bridges are added later.

@@ -15,7 +15,7 @@ use crate::model::entries;
 use crate::planning::ImageVolumes;
 use crate::project::{OWN_DIRECTORY, Project, describe_place};
 use crate::site::open_ports;
-use crate::templates::{Templates, names_in};
+use crate::templates::names_in;
 
 /// Follows the hash in the description of an executable file.
 const EXECUTABLE: &str = " executable";
@@ -64,7 +64,7 @@ pub fn plan_of(
 
     plan.data = project.planned_data(images);
     plan.ports = open_ports(&project.model, &project.withheld);
-    let lost = lost_variables(project, &next.model, &next.templates);
+    let lost = next.templates.lost_since(&project.model, &next.model);
     plan.variables =
         variables_that_differ(project, next).chain(lost).map(|it| (it, Variable::Set)).collect();
     plan.variables.extend(accepted.map(|it| (it.clone(), Variable::Empty)));
@@ -84,16 +84,6 @@ fn variables_that_differ(old: &Project, next: &Project) -> impl Iterator<Item = 
     let differs =
         |at: &str| old.model.pointer(at).is_some_and(|it| Some(it) != next.model.pointer(at));
     templates.into_iter().filter(move |(at, _)| differs(at)).flat_map(|(_, names)| names)
-}
-
-/// Returns the variables that the services with an `env_file` had in `old`, and do not have in `model`.
-pub(crate) fn lost_variables(old: &Project, model: &Json, templates: &Templates) -> Vec<String> {
-    let of_service = |service: &String| {
-        let now = &model["services"][service]["environment"];
-        let before = entries(&old.model["services"][service]["environment"]);
-        before.map(|(name, _)| name.clone()).filter(|it| now.get(it).is_none()).collect::<Vec<_>>()
-    };
-    templates.env_files.keys().flat_map(of_service).collect()
 }
 
 /// Returns the paths in which a stack without a plan has data on one machine, without the user's choice.

@@ -14,7 +14,6 @@ use crate::dockerfile::{SERVICE, USUAL_PORT};
 use crate::earlier::Earlier;
 use crate::error::Error;
 use crate::files::{Files, config};
-use crate::migrate;
 use crate::model::{built_image, entries, entries_mut, items, services, text};
 use crate::settings::{Options, wrong};
 use crate::templates::{Templates, as_map, names_in};
@@ -137,9 +136,7 @@ impl Files {
         let now = reading.templates.set_by_env_files(&reading.templates);
         let before = match &earlier.project {
             Some(old) if old.variables().is_none() => {
-                migrate::lost_variables(old, &reading.model, &reading.templates)
-                    .into_iter()
-                    .collect()
+                reading.templates.lost_since(&old.model, &reading.model)
             }
             _ => stored.map_or_default(|it| it.set_by_env_files(&reading.templates)),
         };

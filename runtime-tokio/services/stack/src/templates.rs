@@ -128,6 +128,18 @@ impl Templates {
             .collect()
     }
 
+    /// Returns the variables that the services with an `env_file` have in `old`, and not in `model`. That is all
+    /// that a project of 0.3.0 shows of those files.
+    pub(crate) fn lost_since(&self, old: &Json, model: &Json) -> BTreeSet<String> {
+        let mut lost = BTreeSet::new();
+        for service in self.env_files.keys() {
+            let now = &model["services"][service]["environment"];
+            let before = entries(&old["services"][service]["environment"]).map(|(name, _)| name);
+            lost.extend(before.filter(|it| now.get(it).is_none()).cloned());
+        }
+        lost
+    }
+
     fn expansion(&self) -> Expansion {
         Expansion { values: self.values(), empty: BTreeSet::new() }
     }

@@ -19,6 +19,7 @@ use self::volume::{Disk, Files};
 use super::crash::{Crash, Lifetime};
 use crate::fuzz::Mark;
 
+mod checkouts;
 mod project;
 mod site;
 mod volume;
@@ -339,6 +340,9 @@ impl World {
 
 pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     site::check(rng)?;
+    site::check_origin(rng)?;
+    checkouts::check_variables(rng)?;
+    checkouts::check_names(rng)?;
     let mut world = World {
         project: Project { is_repository: rng.one_in(2), ..Project::default() },
         versions: Vec::new(),

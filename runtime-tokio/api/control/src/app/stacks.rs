@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use quorate_app_host::secrets::{self, Secrets};
+use quorate_core::apps::data_change::same_project;
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{removed_version, retained};
@@ -14,7 +15,7 @@ use quorate_core::apps::image::pinned_id;
 use quorate_core::apps::record::View;
 use quorate_core::apps::sealed_env;
 use quorate_core::apps::secrets::SecretName;
-use quorate_core::apps::stack::{Stack, is_secret_of, same_project, secret_name};
+use quorate_core::apps::stack::{Stack, is_secret_of, secret_name};
 use quorate_core::apps::words::Name;
 use quorate_core::procedures::take_over::begin_near_files;
 use quorate_runtime_tokio::host::secret;

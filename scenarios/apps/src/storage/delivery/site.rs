@@ -1,4 +1,8 @@
-//! While services come and go, the site changes only by an answer.
+//! While services come and go, the site changes only by an answer. No client from the internet seems private.
+
+use std::net::Ipv4Addr;
+
+use quorate_core::apps::ingress::published::Origin;
 
 use quorate_core::apps::stack::plan::site::{Offer, Reach, choose};
 use quorate_sim::{Rng, ensure};
@@ -25,6 +29,24 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
             format!("{next:?} of {offers:?}"),
         )?;
         site = Some(next);
+    }
+    Ok(())
+}
+
+pub(super) fn check_origin(rng: &mut Rng) -> Result<(), String> {
+    // These are the first bytes of the private ranges, whose edges matter.
+    let first: u8 = rng.any(&[10, 100, 127, 169, 172, 192]);
+    let client = Ipv4Addr::new(first, rng.below(256) as u8, 0, 1);
+    let is_public = match client.octets() {
+        [100, second, ..] => second >> 6 != 1,
+        [169, second, ..] => second != 254,
+        [172, second, ..] => second >> 4 != 1,
+        [192, second, ..] => second != 168,
+        _ => false,
+    };
+    for address in [client.into(), client.to_ipv6_mapped().into()] {
+        let holds = (Origin::of(address) == Origin::Public) == is_public;
+        ensure(holds, "a service sees whether a client is from the internet", is_public, client)?;
     }
     Ok(())
 }
