@@ -183,6 +183,13 @@ fn users(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         if let Change::ChangePassword(name, _) | Change::DeleteUser(name) = &change {
             logins.iter_mut().filter(|it| it.1 == name.as_str()).for_each(|it| it.2 = 0);
         }
+        let mut imported = users.clone();
+        imported.require_logins(User::new(Some("imported".into()), [step; 32]));
+        let is_closed = imported.is_enabled && imported.rights(ROOT).is_some_and(|it| it.is_root);
+        ensure(is_closed, "an import leaves no key open", "logins", "none")?;
+        if is_enabled {
+            check_equal("a repeated import changes no user", &imported, &users)?;
+        }
         accepted.push(change);
         let now_ms = u64::from(step);
         if let Some((token, name, ends_ms)) = rng.pick(&logins) {
