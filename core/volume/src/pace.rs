@@ -4,10 +4,13 @@
 //! follow must be slowed down before that data piles up. The kernel does so at the limit on dirty pages,
 //! and this module derives that limit from the measured syncs.
 
-/// How long a sync may take beyond a round trip to the replicas, in microseconds. A reply waits for up to two.
-const MOMENT_US: u64 = 50_000;
-/// Bounds of the limit, in bytes. The kernel counts dirty pages too coarsely for a lower one.
-const LIMIT_BYTES: (u64, u64) = (64 << 10, 16 << 20);
+/// How long a sync may take beyond a round trip to the replicas, in microseconds. A request that writes to a
+/// database and a queue waits for about five in a row.
+const MOMENT_US: u64 = 15_000;
+/// Bounds of the limit, in bytes. A lower one shortens no wait.
+const LIMIT_BYTES: (u64, u64) = (16 << 10, 16 << 20);
+/// The limit before any sync has measured the link. It has room for a database's commit.
+const FIRST_LIMIT_BYTES: u64 = 64 << 10;
 /// Data counts as piling up from this fraction of the limit. A sync proves at most this multiple of its size.
 const HEADROOM: u64 = 4;
 /// Pause after a sync that has carried much, in microseconds. It doubles with each that has not.
@@ -38,9 +41,9 @@ pub struct Pace {
 }
 
 impl Default for Pace {
-    /// Assumes the slowest link, until a sync shows a faster one.
+    /// Assumes a slow link, until a sync shows a faster one.
     fn default() -> Pace {
-        Pace { limit: LIMIT_BYTES.0, round_trip_us: None, pause_us: LONGEST_PAUSE_US }
+        Pace { limit: FIRST_LIMIT_BYTES, round_trip_us: None, pause_us: LONGEST_PAUSE_US }
     }
 }
 
@@ -117,9 +120,11 @@ mod tests {
                 let link = (round_trip_us, rate);
                 let mut pace = Pace::default();
                 let small_us = sync(&mut pace, 4_096, link);
+                // The first limit is a guess.
+                upload(&mut pace, 5, link);
                 let (longest, last) = upload(&mut pace, 200, link);
                 // At the lowest limit, a part of a slow link's delay is taken for distance.
-                assert!(longest <= small_us + MOMENT_US * 5 / 4, "{link:?}: {longest}");
+                assert!(longest <= small_us + MOMENT_US * 3 / 2, "{link:?}: {longest}");
                 assert!(last >= round_trip_us + MOMENT_US * 9 / 10, "{link:?}: {last}");
             }
         }
@@ -128,7 +133,7 @@ mod tests {
     #[test]
     fn one_slow_sync_corrects_the_limit_and_a_small_one_does_not() {
         let mut pace = Pace::default();
-        upload(&mut pace, 20, (200, 1_000_000_000));
+        upload(&mut pace, 20, (200, 2_000_000_000));
         assert_eq!(pace.limit(), LIMIT_BYTES.1);
         sync(&mut pace, 8_192, (3_000_000, 1_000_000_000));
         assert_eq!(pace.limit(), LIMIT_BYTES.1);
