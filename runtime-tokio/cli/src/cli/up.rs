@@ -279,12 +279,9 @@ impl StartConfig<'_> {
         let has_encrypted_backups = set.backup.as_ref().is_some_and(|it| it.passphrase.is_some());
         let needs_secrets =
             Needs::of(set.apps || has_encrypted_backups, set.discovery.ingress.is_some());
-        let whole = Daemon {
-            instances: Instances::start(
-                node.clone(),
-                streams.clone(),
-                apps.as_ref().map(RunningApps::handle),
-            ),
+        let running_apps = apps.as_ref().map(RunningApps::handle);
+        Ok(Daemon {
+            instances: Instances::start(node.clone(), streams.clone(), running_apps),
             _secrets: background(Secrets::new(&node).share(needs_secrets)),
             owner: Owner::open(node.clone(), data),
             node,
@@ -305,8 +302,7 @@ impl StartConfig<'_> {
             provers: Provers::default(),
             etcd: Arc::default(),
             _registry: registry,
-        };
-        Ok(whole)
+        })
     }
 }
 

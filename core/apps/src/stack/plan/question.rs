@@ -149,6 +149,7 @@ impl Question {
 
     /// Returns the ways to answer it.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one arm for each topic")]
     pub fn choices(&self) -> Vec<Choice> {
         use Answer::{
             Exclude, Files, Keep, Overwrite, Publish, Pull, Replicate, TakeOver, Web, Without,
@@ -240,6 +241,7 @@ fn covering(paths: &[String]) -> Vec<String> {
 }
 
 impl fmt::Display for Question {
+    #[expect(clippy::too_many_lines, reason = "one arm for each topic")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Question { topic, subjects, detail } = self;
         let mut all = format!("`{}`", subjects[..subjects.len().min(MAX_LISTED)].join("`, `"));
