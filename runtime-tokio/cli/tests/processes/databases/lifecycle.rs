@@ -72,7 +72,10 @@ impl ShopCluster {
             "name = \"shop\"\nrun = {run}\nttl = \"10s\"\nstop_within = \"1s\"\ndatabase.main = {{ path = \"{path}\" }}\n"
         );
         fs::write(&file, text).unwrap();
-        self.places[0].run(&["app", "apply", file.to_str().unwrap()]).ok();
+        let given_up = ["--without", "main.db,mian.db"];
+        self.places[0]
+            .run(&[&["app", "apply", file.to_str().unwrap()], &given_up[..]].concat())
+            .ok();
     }
 
     fn restore(&self, node: usize, from: &Path) {
