@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from unittest.mock import patch
 
-from quorate_harness import run, until
+from quorate_harness import Failure, run, until
 from stack_site import StackSite, lan, prepare, request, write_busybox_image
 
 BINARY = Path(os.environ["QUORATE"]).resolve()
@@ -265,6 +265,7 @@ class Plans(unittest.TestCase):
             self.site.primary("wiki")
             self.site.kill(machine)
             self.site.start(machine)
+        until("it runs again", lambda: self.sh("echo up"), 180, tolerate=(Failure,))
         self.assertEqual(self.site.primary("wiki"), first)
         self.sh("echo later >> /pages/a")
 
