@@ -89,14 +89,15 @@ class ChangedData(Case):
         definition = self.directory / "shop.toml"
         definition.write_text(definition.read_text().replace("uploads", "upload"))
 
-        for command in (["app", "apply"], ["deploy"], ["deploy", "--without", "main.db"]):
-            refusal = node.attempt(*command, definition)
+        self.assertIn(b"`quorate app apply --wait`", node.attempt("deploy", definition).stderr)
+        for options in ([], ["--without", "main.db"]):
+            refusal = node.attempt("app", "apply", *options, definition)
             self.assertEqual(refusal.returncode, 4)
             self.assertIn(b"--without uploads", refusal.stdout + refusal.stderr)
         self.assertEqual(words(self.events), ["start"])
 
-        node.run("deploy", "--without", "uploads", definition)
-        self.assertEqual(words(self.events), ["start", "start"])
+        node.run("app", "apply", "--without", "uploads", definition)
+        self.await_event("start", 2)
 
 
 class Files(Case):

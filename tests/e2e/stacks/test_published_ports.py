@@ -69,7 +69,7 @@ class PublishedPorts(unittest.TestCase):
         return directory
 
     def deploy(self, *ports: str, settings: str = "") -> int:
-        self.site.must(1, "deploy", cwd=self.project(*ports, settings=settings))
+        self.site.must(1, "deploy", "--publish", "smtp", cwd=self.project(*ports, settings=settings))
         return self.site.primary("post")
 
     def await_answer(self, machine: int, port: int) -> list[str]:
@@ -90,7 +90,7 @@ class PublishedPorts(unittest.TestCase):
         for machine, port in [(primary, 2526), (primary, 2600), (self.site.other_than(primary), 2525)]:
             self.assertRaises(ConnectionRefusedError, ask, ip_of(machine), port)
 
-        refused = self.site.attempt(1, "deploy", cwd=self.project("2550:25"))
+        refused = self.site.attempt(1, "deploy", "--publish", "smtp", cwd=self.project("2550:25"))
         self.assertIn("cannot open port 2550 for `smtp`", refused.stdout + refused.stderr)
         self.await_answer(self.site.primary("post"), 2525)
 

@@ -58,7 +58,7 @@ class Migrations(unittest.TestCase):
         self.assertEqual(self.page(), b"first")
 
     def test_kept_if_a_service_may_have_had_clients(self) -> None:
-        said = self.fail_to_migrate({"ports": ["6379:6379/udp"]})
+        said = self.fail_to_migrate({"ports": ["127.0.0.1:6379:6379/udp"]})
         self.assertIn("remain, because `cache` kept running", said)
         self.assertIn("--before-release", said)
         self.assertEqual(self.page(), b"broken")

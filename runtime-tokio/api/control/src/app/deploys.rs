@@ -46,7 +46,6 @@ impl Apps<'_> {
         let expected = expected.unwrap_or_else(|| latest_number(&view, name));
         self.check_not_restoring(name).await?;
         self.validate(&mut definition).await?;
-        check_data(&view, &definition, without, upload.is_some())?;
         let mut project = None;
         let image_notes = match upload {
             Some(upload) => {
@@ -64,10 +63,10 @@ impl Apps<'_> {
             None => self.pin(&mut definition, false).await?,
         };
         let enqueue = |view: &View, definition: &Definition, revision| {
-            // The running version may have got its first data while the images were pulled.
-            check_data(view, definition, without, upload.is_some())?;
             let request = Request::new(origin.clone(), now_ms());
-            request.enqueue(view, definition, expected, revision).map_err(|it| refusal(name, &it))
+            let change = request.enqueue(view, definition, expected, revision);
+            let change = change.map_err(|it| refusal(name, &it))?;
+            check_data(view, definition, without, upload.is_some()).map(|()| change)
         };
         let view = self.view().await?;
         self.check_deployable(&view, &definition).await?;
