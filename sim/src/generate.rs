@@ -37,8 +37,9 @@ use serde::de::{self, DeserializeOwned};
 use crate::prng::Rng;
 use deserializer::{Generator, Search};
 
-/// Number of attempts at one value, after which its type counts as impossible to generate.
-const MAX_ATTEMPTS: u32 = 5_000;
+/// Number of attempts at one value, after which its type counts as impossible to generate. Each
+/// self-describing field that has drawn the wrong shape takes a hundred.
+const MAX_ATTEMPTS: u32 = 50_000;
 
 /// The names of the fields and variants that lead to a value, outermost first.
 pub type Path<'a> = &'a [&'static str];
