@@ -9,6 +9,7 @@ import shutil
 import unittest
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 from quorate_harness import Failure, run, until
@@ -118,7 +119,7 @@ class Plans(unittest.TestCase):
         self.assertEqual(self.sh("cat /run/secrets/key"), "rotated")
 
     def test_a_removed_stack_keeps_its_plan_and_its_variables(self) -> None:
-        settings = {"env_file": ["wiki.env"], "environment": {"ADMIN": "${ADMIN:-changeme}"}}
+        settings: dict[str, Any] = {"env_file": ["wiki.env"], "environment": {"ADMIN": "${ADMIN:-changeme}"}}
         self.compose({"volumes": {"pages": None}}, volumes=["pages:/pages"], **settings)
         self.write(".env", 'ADMIN="real')
         self.assertNotIn("real", self.site.attempt(1, "deploy", cwd=self.directory).stderr)
