@@ -171,7 +171,7 @@ async fn a_program_stays_on_its_node_when_files_and_databases_are_added_or_remov
     let changes = ["", "files = ['data']", "", "files = ['data']", "database.a.path = 'a.db'"];
     for (starts, more) in (1..).zip(changes) {
         let more = format!("ttl = '20s'\ndatabase.main.path = 'main.db'\n{more}");
-        nodes[0].run(&["app", "apply", &shop.file(script, &more)]).ok();
+        nodes[0].run(&["app", "apply", "--without", "data", &shop.file(script, &more)]).ok();
         let has_started =
             |it: &Json| counts().lines().count() >= starts && it["warnings"].is_null();
         nodes[0].until_shop(&more, has_started).await;
