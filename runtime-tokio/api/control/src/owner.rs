@@ -4,7 +4,7 @@
 //! - The **owner's token**, in `owner.token`, lasts until it is replaced or the node gets a new key.
 //! - The **listener's token**, in `http.headers` with the listener's URL, is what clients find by
 //!   themselves. It is valid only while this process has that address, so it is worthless to
-//!   whoever gets the port next.
+//!   the next process on that port.
 //! - A **sign-in code** is exchanged for a token once, so a link that has been used is no secret.
 
 use std::collections::VecDeque;

@@ -41,7 +41,7 @@ pub(super) fn refusal(name: &Name, why: &Refusal) -> Failure {
     Failure::new(code, format!("`{name}` {why}"))
 }
 
-/// Refuses a definition that would leave data behind, unless `without` names that. `has_project` says
+/// Refuses a definition that would leave data behind, unless `without` names that. `has_project` is
 /// whether it comes with a Compose project, whose plan is reviewed.
 pub(super) fn check_data(
     view: &View,

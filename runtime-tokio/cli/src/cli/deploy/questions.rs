@@ -8,7 +8,7 @@ use crate::cli::app::print::plain;
 use crate::cli::consent::prompt;
 use crate::cli::output::{Output, note};
 
-/// Returns the user's answers to the questions in a refusal. Fails if there is none, or nobody to ask.
+/// Returns the user's answers to the questions in a refusal. Fails if it has none, or without a terminal.
 pub(super) fn answer(refusal: Failure, out: &Output) -> Result<Vec<Choice>, Failure> {
     let questions = refusal.questions();
     if questions.is_empty() || out.is_json() {

@@ -1,4 +1,4 @@
-//! The owner is whoever has the owner's token, and nobody else.
+//! Only a request with the owner's token has the owner's rights.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

@@ -146,7 +146,7 @@ impl Source {
             match client.call::<AuthStatusResponse>(path, &Empty {}).await {
                 Ok(status) => Ok(status.enabled),
                 Err(it) if it.code() == client::Code::PermissionDenied => Ok(true),
-                // etcd 3.4 lacks this method.
+                // etcd 3.4 does not have this method.
                 Err(it) if it.code() == client::Code::Unimplemented => Ok(has_credentials),
                 Err(it) => Err(it),
             }
