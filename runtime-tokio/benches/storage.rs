@@ -35,7 +35,7 @@ fn main() {
 
 fn case(dir: &Path, batch: u64, commits: u64) {
     let raw = Database::create(dir.join("raw.redb")).expect("failed to open raw redb");
-    let storage = Storage::open_on(dir, CACHE_BYTES, FileBackend::new);
+    let storage = Storage::open_on(dir, CACHE_BYTES, |file| Ok(FileBackend::new(file)));
     let storage = storage.expect("failed to open the storage");
     let body = Bytes::from(vec![0x5a; RECORD_BYTES]);
     let mut samples: [Vec<f64>; 4] = Default::default();

@@ -60,9 +60,8 @@ async fn run(dir: &Path, ahead: bool, clients: usize, side: &mut Side) {
     if !ahead {
         // A record log opened on a custom backend has no WAL.
         let other = dir.join("plain");
-        let on_disk = |file| FileBackend::new(file);
-        data.storage =
-            Storage::open_on(&other, CACHE_BYTES, on_disk).expect("failed to open the record log");
+        data.storage = Storage::open_on(&other, CACHE_BYTES, |file| Ok(FileBackend::new(file)))
+            .expect("failed to open the record log");
     }
     let (node, running) =
         Node::start(data, Options::offline()).await.expect("failed to start the node");

@@ -290,7 +290,7 @@ impl Storage {
     pub fn open_on<B: StorageBackend>(
         path: &Path,
         cache_bytes: usize,
-        backend: impl Fn(File) -> Result<B, redb::DatabaseError>,
+        backend: impl Fn(File) -> io::Result<B>,
     ) -> Result<Self, StorageError> {
         let open = |file: File| {
             let mut builder = builder();
@@ -461,7 +461,7 @@ impl Storage {
         // Read the WAL's changes first: any change that has left it is already in the database.
         let mut recent = self.recent().from(first);
         let (database, log) = self.log()?;
-        let range = log.range::<u64>(first..).map_err(redb_error)?;
+        let range = log.range_owned(first..).map_err(redb_error)?;
         let mut committed = range.map(move |entry| {
             let _in_use = &database;
             let (key, value) = entry.map_err(redb_error)?;
@@ -531,7 +531,8 @@ impl Storage {
     pub fn meta(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         let database = self.database();
         let read = database.begin_read().map_err(redb_error)?;
-        let value = read.open_table(META).map_err(redb_error)?.get(name).map_err(redb_error)?;
+        let meta = read.open_table(META).map_err(redb_error)?;
+        let value = meta.get(name).map_err(redb_error)?;
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
@@ -580,7 +581,7 @@ impl fmt::Debug for Storage {
 
 /// Opens the database in `file`, whose path is or will be `log`.
 fn database_in(file: File, log: &Path) -> Result<Database, redb::DatabaseError> {
-    builder().create_with_backend(FsyncRecovery::new(FileBackend::new(file)?, log)?)
+    builder().create_with_backend(FsyncRecovery::new(FileBackend::new(file), log)?)
 }
 
 fn builder() -> redb::Builder {

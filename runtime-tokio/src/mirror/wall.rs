@@ -296,8 +296,7 @@ impl StoreQuota {
                 }
             }
             let (unseen, notified) = (AtomicU64::new(0), AtomicBool::new(false));
-            let (file, folder, wall) =
-                (FileBackend::new(file)?, path.to_owned(), Arc::clone(&wall));
+            let (file, folder, wall) = (FileBackend::new(file), path.to_owned(), Arc::clone(&wall));
             Ok(QuotaBackend { file, folder, wall, unmeasured_bytes: unseen, notified })
         })
     }
@@ -403,29 +402,29 @@ impl QuotaBackend {
 impl StorageBackend for QuotaBackend {
     pass_on_locks!(file);
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         // This extends the file sparsely, so it uses no disk space.
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         self.admit(data.len() as u64)?;
         self.file.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), redb::BackendError> {
         self.file.close()
     }
 }

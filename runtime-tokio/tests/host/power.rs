@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError, WalDisk};
-use redb::StorageBackend;
+use redb::{ReadableTable, StorageBackend};
 
 /// Sector size in bytes. A power failure keeps or loses each sector independently.
 const SECTOR: usize = 512;
@@ -103,24 +103,24 @@ fn apply(files: &mut [Option<Vec<u8>>; 2], did: &DiskOp) {
 }
 
 impl StorageBackend for SimulatedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.0.state().shown[self.1].as_ref().map_or(0, Vec::len) as u64)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let state = self.0.state();
         let rest = state.shown[self.1].as_ref().and_then(|file| file.get(offset as usize..));
         let found = rest.and_then(|rest| rest.get(..out.len()));
-        out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.perform(DiskOp::Length(self.1, len as usize))
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
+        Ok(self.0.perform(DiskOp::Length(self.1, len as usize))?)
     }
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.perform(DiskOp::Sync(self.1))
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
+        Ok(self.0.perform(DiskOp::Sync(self.1))?)
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.perform(DiskOp::Write(self.1, offset as usize, data.to_vec()))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
+        Ok(self.0.perform(DiskOp::Write(self.1, offset as usize, data.to_vec()))?)
     }
 }
 
@@ -381,7 +381,8 @@ fn format(machine: &Machine) -> u64 {
     let database = redb::Database::builder().create_with_backend(copy).unwrap();
     let meta = redb::TableDefinition::<&str, &[u8]>::new("meta");
     let read = redb::ReadableDatabase::begin_read(&database).unwrap();
-    let format = read.open_table(meta).unwrap().get("quorate.format").unwrap().unwrap();
+    let meta = read.open_table(meta).unwrap();
+    let format = meta.get("quorate.format").unwrap().unwrap();
     u64::from_le_bytes(format.value().try_into().unwrap())
 }
 

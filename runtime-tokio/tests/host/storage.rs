@@ -172,7 +172,7 @@ fn an_open_that_races_with_compaction_gets_the_new_file() {
             first.compact().unwrap();
             first.append(&batch(3..5)).unwrap();
         }
-        FileBackend::new(file)
+        Ok(FileBackend::new(file))
     });
     let second = second.unwrap();
     assert_eq!(positions(&second), [0, 1, 2, 3, 4]);
@@ -306,24 +306,26 @@ impl FsyncFailingDisk {
 }
 
 impl StorageBackend for FsyncFailingDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.pages().shown.len() as u64)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let pages = self.pages();
         let rest = pages.shown.get(offset as usize..).unwrap_or_default();
-        out.copy_from_slice(rest.get(..out.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(
+            rest.get(..out.len()).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?,
+        );
         Ok(())
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         self.pages().shown.resize(len as usize, 0);
         Ok(())
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         let PageCache { shown, on_disk, dirty, fails } = &mut *self.pages();
         let dirty = std::mem::take(dirty);
         if *fails {
-            return Err(io::Error::other("a bad sector"));
+            return Err(io::Error::other("a bad sector").into());
         }
         on_disk.resize(shown.len(), 0);
         for page in dirty {
@@ -332,7 +334,7 @@ impl StorageBackend for FsyncFailingDisk {
         }
         Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         let (mut pages, start) = (self.pages(), offset as usize);
         let end = start + data.len();
         pages.shown[start..end].copy_from_slice(data);

@@ -1,7 +1,8 @@
 //! Wall-clock time: reading the clock, and formatting and parsing timestamps.
 
-use chrono::format::{self, ParseError, ParseErrorKind, Parsed, StrftimeItems};
-use chrono::{DateTime, FixedOffset, NaiveDate, NaiveTime, Offset, Timelike, Utc};
+use jiff::Timestamp;
+use jiff::civil::{Date, Time};
+use jiff::tz::Offset;
 use quorate_units::parse_millis;
 
 /// Returns the current time in milliseconds since the Unix epoch.
@@ -12,37 +13,36 @@ pub fn now_ms() -> u64 {
 
 /// Formats milliseconds since the Unix epoch as a UTC date and time.
 pub fn utc(ms: u64) -> String {
-    date_time(ms).format("%Y-%m-%d %H:%M:%S%.3fZ").to_string()
+    timestamp(ms).strftime("%Y-%m-%d %H:%M:%S%.3fZ").to_string()
 }
 
 /// Saturates, because a peer's clock may show any time.
-fn date_time(ms: u64) -> DateTime<Utc> {
-    let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
-    time.unwrap_or(DateTime::<Utc>::MAX_UTC)
+fn timestamp(ms: u64) -> Timestamp {
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(Timestamp::MAX)
 }
 
 /// Why a text is not a time.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimeError {
+    /// It has none of the accepted forms.
     #[error(
         "expected a time such as \"2026-12-21 14:30\" or 14:30:05, in UTC or with a date and an \
          offset such as +02:00, or an age such as 10m"
     )]
     Syntax,
+    /// A part of it is too large.
     #[error("the calendar has no such date or time of day")]
     OutOfRange,
+    /// It precedes the Unix epoch.
     #[error("it is before 1970")]
     TooEarly,
 }
 
-impl From<ParseError> for TimeError {
-    fn from(error: ParseError) -> TimeError {
-        match error.kind() {
-            ParseErrorKind::OutOfRange | ParseErrorKind::Impossible => TimeError::OutOfRange,
-            _ => TimeError::Syntax,
-        }
+impl From<jiff::Error> for TimeError {
+    fn from(error: jiff::Error) -> TimeError {
+        if error.is_range() { TimeError::OutOfRange } else { TimeError::Syntax }
     }
 }
 
@@ -54,49 +54,41 @@ pub fn read(text: &str, now_ms: u64) -> Option<u64> {
 }
 
 /// Like [`read`], with the cause of a failure.
-#[doc(hidden)]
 pub fn parse(text: &str, now_ms: u64) -> Result<u64, TimeError> {
     let text = text.trim().trim_end_matches(['Z', 'z']).trim_end_matches("UTC").trim_end();
     if let Ok(ago_ms) = parse_millis(text) {
         return now_ms.checked_sub(ago_ms).ok_or(TimeError::TooEarly);
     }
-    let at = match text.split_once([' ', 'T', 't']) {
+
+    let (local, offset) = match text.split_once([' ', 'T', 't']) {
         Some((date, time)) => {
             let (time, offset) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
-            let local = calendar_date(date)?.and_time(time_of_day(time.trim_end())?);
-            local.checked_sub_offset(utc_offset(offset)?).ok_or(TimeError::OutOfRange)?
+            (calendar_date(date)?.to_datetime(time_of_day(time.trim_end())?), offset)
         }
-        None if text.contains('-') => calendar_date(text)?.and_time(NaiveTime::MIN),
+        None if text.contains('-') => (calendar_date(text)?.to_datetime(Time::midnight()), ""),
         None => {
-            let now = date_time(now_ms).naive_utc();
+            let now = Offset::UTC.to_datetime(timestamp(now_ms));
             let time = time_of_day(text)?;
-            let date = if time <= now.time() { Some(now.date()) } else { now.date().pred_opt() };
-            date.ok_or(TimeError::TooEarly)?.and_time(time)
+            let date = if time <= now.time() { now.date() } else { now.date().yesterday()? };
+            (date.to_datetime(time), "")
         }
     };
-    at.and_utc().timestamp_millis().try_into().map_err(|_| TimeError::TooEarly)
-}
 
-/// Reads `+02:00`, `+0200` or `+02`. An empty text is UTC.
-fn utc_offset(text: &str) -> Result<FixedOffset, TimeError> {
-    if text.is_empty() {
-        return Ok(Utc.fix());
-    }
-    let mut parsed = Parsed::new();
-    format::parse(&mut parsed, text, StrftimeItems::new("%#z"))?;
-    Ok(parsed.to_fixed_offset()?)
+    let offset = if offset.is_empty() { "Z" } else { offset };
+    let at: Timestamp = format!("{local}{offset}").parse()?;
+    at.as_millisecond().try_into().map_err(|_| TimeError::TooEarly)
 }
 
 /// Accepts only the zero-padded form, which is also the name of a day's audit file.
-fn calendar_date(text: &str) -> Result<NaiveDate, TimeError> {
-    let date: NaiveDate = text.parse()?;
+fn calendar_date(text: &str) -> Result<Date, TimeError> {
+    let date = Date::strptime("%Y-%m-%d", text)?;
     if date.to_string() == text { Ok(date) } else { Err(TimeError::Syntax) }
 }
 
-fn time_of_day(text: &str) -> Result<NaiveTime, TimeError> {
-    let time: NaiveTime = text.strip_suffix('.').unwrap_or(text).parse()?;
-    // Unix time has no leap seconds.
-    if time.nanosecond() < 1_000_000_000 { Ok(time) } else { Err(TimeError::OutOfRange) }
+fn time_of_day(text: &str) -> Result<Time, TimeError> {
+    let has_seconds = text.matches(':').count() > 1;
+    let format = if has_seconds { "%H:%M:%S%.f" } else { "%H:%M" };
+    Ok(Time::strptime(format, text.strip_suffix('.').unwrap_or(text))?)
 }
 
 #[cfg(test)]

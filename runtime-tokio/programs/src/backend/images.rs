@@ -14,7 +14,6 @@ use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
-use tz::UtcDateTime;
 
 use super::engine::{Engine, EngineError, EngineResponse};
 pub(crate) use super::engine::{Upload, Uploader};
@@ -110,22 +109,7 @@ fn strings(list: &Json) -> Vec<String> {
 
 /// Converts a time in RFC 3339 to microseconds since 1970.
 pub(super) fn microseconds(text: &str) -> Option<i64> {
-    let part = |at: usize| text.get(at..at + 2)?.parse().ok();
-    let year = text.get(..4)?.parse().ok()?;
-    let time =
-        UtcDateTime::new(year, part(5)?, part(8)?, part(11)?, part(14)?, part(17)?, 0).ok()?;
-    let rest = text.get(19..)?.trim_start_matches('.');
-    let (fraction, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
-    let offset_s = match zone.split_once(':') {
-        Some((hours, minutes)) => {
-            let sign = if hours.starts_with('-') { -1 } else { 1 };
-            let hours = i64::from(hours.parse::<i8>().ok()?);
-            hours * 3_600 + sign * 60 * i64::from(minutes.parse::<u8>().ok()?)
-        }
-        None => 0,
-    };
-    let fraction_us: i64 = format!("{fraction:0<6.6}").parse().ok()?;
-    Some((time.unix_time() - offset_s) * 1_000_000 + fraction_us)
+    text.parse().ok().map(jiff::Timestamp::as_microsecond)
 }
 
 /// Returns what this machine has under a name or a pin. `node` is this node's ID.

@@ -1,11 +1,11 @@
 //! The host of an application's [jobs](quorate_core::procedures::jobs) and of its
 //! [release command](quorate_core::procedures::release).
 
-use std::io;
-use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::jobs::{Job, Outcome};
 use quorate_core::apps::release::undo::Companion;
@@ -27,7 +27,6 @@ use quorate_programs::guard::commands::{SideCommand, Streams};
 use quorate_replica_host::databases::Database;
 use quorate_replica_host::databases::errors::DatabaseError;
 use tracing::{info, warn};
-use tz::TimeZone;
 
 use crate::program::Program;
 use crate::program::commands::CommandError;
@@ -41,23 +40,17 @@ const RELEASE_STOP_TIME: Duration = Duration::from_secs(10);
 const RELEASE_KILL_TIME: Duration = Duration::from_secs(2);
 /// Interval at which the watchdog gets that deadline.
 const RELEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The directory of the system's time zones.
-const ZONES: &str = "/usr/share/zoneinfo";
 
 /// A time zone that this machine does not have.
 #[derive(Debug, thiserror::Error)]
-#[error("the time zone {0} is not in {ZONES}: correct the name, or install `tzdata`")]
+#[error("the time zone {0} is unknown on this machine: correct the name, or install `tzdata`")]
 pub struct UnknownZone(String);
 
 fn zone_of(job: &Job) -> Result<TimeZone, UnknownZone> {
     let Some(name) = job.time_zone.as_ref().filter(|name| *name != "UTC") else {
-        return Ok(TimeZone::utc());
+        return Ok(TimeZone::UTC);
     };
-    let read = || {
-        TimeZone::from_tz_data(&std::fs::read(Path::new(ZONES).join(name))?)
-            .map_err(io::Error::other)
-    };
-    read().map_err(|_: io::Error| UnknownZone(name.clone()))
+    TimeZone::get(name).map_err(|_| UnknownZone(name.clone()))
 }
 
 /// Checks that this machine has a job's time zone.
@@ -92,7 +85,8 @@ impl Worker for Scheduler {
         let unknown = |error: &_| warn!(%app, job = %name, %error, "a job cannot run on this node");
         let zone = zone_of(job).inspect_err(unknown).ok()?;
         Some(move |minute: i64| {
-            zone.find_local_time_type(minute * 60).map_or(0, |it| i64::from(it.ut_offset()) / 60)
+            let time = Timestamp::from_second(minute * 60);
+            time.map_or(0, |time| i64::from(zone.to_offset(time).seconds()) / 60)
         })
     }
 

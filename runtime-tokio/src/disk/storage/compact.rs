@@ -181,7 +181,7 @@ impl Storage {
     pub(super) fn compact_in_place(&mut self) -> Result<(), StorageError> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         let database = Arc::get_mut(&mut database).expect("the database has no readers yet");
-        database.compact().map_err(redb_error)?;
+        database.compact(redb::CompactionMode::Balanced).map_err(redb_error)?;
         let write = database.begin_write().map_err(redb_error)?;
         write.open_table(META).map_err(redb_error)?.remove(FREED_KEY).map_err(redb_error)?;
         write.commit().map_err(redb_error)
@@ -262,7 +262,7 @@ impl Storage {
     }
 
     fn copy_all(&self, from: &Records, to: &mut Copied<'_>) -> Result<(), CompactError> {
-        for entry in from.range::<u64>(..).map_err(redb_error)? {
+        for entry in from.range(..).map_err(redb_error)? {
             if self.closing.load(Ordering::Relaxed) {
                 return Err(CompactError::Closing);
             }

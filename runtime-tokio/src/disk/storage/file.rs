@@ -122,35 +122,35 @@ impl<B: StorageBackend> FsyncRecovery<B> {
             }
             page.resize(PAGE_BYTES, 0);
         }
-        self.backend.sync_data()
+        Ok(self.backend.sync_data()?)
     }
 }
 
 impl<B: StorageBackend> StorageBackend for FsyncRecovery<B> {
     pass_on_locks!(backend);
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         self.recover()?;
         self.backend.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         self.backend.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         self.backend.sync_data().inspect_err(|_| note_failure(&self.log))
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         self.backend.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), redb::BackendError> {
         self.backend.close()
     }
 }

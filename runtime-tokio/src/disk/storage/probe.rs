@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
-use redb::{Database, ReadableDatabase, ReadableTableMetadata};
+use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata};
 
 use super::pages::Pages;
 use super::wal::{self, WalDisk, WalFile, lock};
@@ -166,7 +166,7 @@ impl Probe {
             let log = database.begin_read().map_err(redb_error)?.open_table(LOG);
             for record in log
                 .map_err(redb_error)?
-                .range::<u64>(first..end.unwrap_or(u64::MAX))
+                .range(first..end.unwrap_or(u64::MAX))
                 .map_err(redb_error)?
             {
                 let (position, stored) = record.map_err(redb_error)?;

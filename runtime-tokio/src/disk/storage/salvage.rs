@@ -96,7 +96,8 @@ impl Replacement {
                     .map_err(io_error)?;
             }
         }
-        let mut storage = Storage::open_on(&building, BATCH_BYTES, FileBackend::new)?;
+        let mut storage =
+            Storage::open_on(&building, BATCH_BYTES, |file| Ok(FileBackend::new(file)))?;
         storage.packs = packs;
         let folder = folder.to_owned();
         Ok(Replacement { storage, folder, batch: Vec::new(), batch_bytes: 0, error: None })

@@ -169,7 +169,7 @@ impl Storage {
         let write = self.begin_write()?;
         let mut log = write.open_table(LOG).map_err(redb_error)?;
         let mut removed = Vec::new();
-        for record in log.extract_from_if(position.., |_, _| true).map_err(redb_error)? {
+        for record in log.extract_if(position.., |_, _| true).map_err(redb_error)? {
             removed.push(record.map_err(redb_error)?.0.value());
         }
         drop(log);

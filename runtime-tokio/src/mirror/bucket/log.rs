@@ -130,7 +130,7 @@ impl Bucket {
         let open = move || {
             let _ = fs::remove_dir_all(&temporary);
             fs::create_dir(&temporary)?;
-            Storage::open_on(&temporary, RESTORE_CACHE_BYTES, FileBackend::new)
+            Storage::open_on(&temporary, RESTORE_CACHE_BYTES, |file| Ok(FileBackend::new(file)))
                 .map_err(io::Error::other)
         };
         let storage = Arc::new(spawn_blocking(open).await.map_err(io::Error::other)??);
