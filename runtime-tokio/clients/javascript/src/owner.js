@@ -17,12 +17,16 @@ function directories(env) {
 
 /**
  * Returns the owner's `Authorization` header for exactly this URL, or no header. The token is valid only while its
- * node has that address, so whoever gets the port next learns nothing.
+ * node has that address, so whoever gets the port next learns nothing. An application has its own token for its own
+ * node, and is never the owner.
  * @param {string} url
  * @returns {Record<string, string>}
  */
 export function ownerHeaders(url) {
   const process = Reflect.get(globalThis, 'process');
+  const { QUORATE_URL: home, QUORATE_ACCESS_TOKEN: token } = process?.env ?? {};
+  if (token) return url === home ? { Authorization: `Bearer ${token}` } : {};
+
   const fs = process?.getBuiltinModule?.('node:fs');
   let newest = { mtimeMs: -Infinity, headers: {} };
   for (const directory of fs ? directories(process.env) : []) {

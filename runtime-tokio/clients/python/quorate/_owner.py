@@ -23,7 +23,11 @@ def owner_headers(url: str) -> dict[str, str]:
     """Returns the owner's `Authorization` header for exactly this URL, or no header.
 
     The token is valid only while its node has that address, so whoever gets the port next learns nothing.
+    An application has its own token for its own node, and is never the owner.
     """
+    if token := os.environ.get("QUORATE_ACCESS_TOKEN"):
+        return {"Authorization": f"Bearer {token}"} if url == os.environ.get("QUORATE_URL") else {}
+
     found: list[tuple[int, str]] = []
     for directory in _directories():
         with suppress(OSError, ValueError), open(os.path.join(directory, FILE), encoding="ascii") as file:
