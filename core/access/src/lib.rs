@@ -40,10 +40,12 @@ pub enum Principal<'a> {
         /// Whether it may write.
         writes: bool,
     },
-    /// A confined application.
+    /// An application.
     App {
         /// The prefix of its keys and lock names.
         prefix: &'a str,
+        /// The further prefixes that its definition grants.
+        granted: &'a [String],
     },
     /// An etcd user. Only the listener for etcd clients knows them.
     User(&'a Rights),
@@ -221,21 +223,19 @@ fn check_permission(principal: Principal<'_>, permission: Permission) -> Result<
         Principal::Token { reads: false, .. } if reads => Err(Denial::WriteOnly),
         // Its definition lists the services that it may call.
         Principal::App { .. } if permission == Permission::Call => Ok(()),
-        _ if is_wide && !principal.prefix().is_empty() => Err(Denial::Restricted),
+        _ if is_wide && !principal.has_name(b"") => Err(Denial::Restricted),
         Principal::Token { .. } | Principal::App { .. } | Principal::User(_) => Ok(()),
     }
 }
 
 fn check_resource(principal: Principal<'_>, resource: Resource<'_>) -> Result<(), Denial> {
-    let prefix = principal.prefix();
+    let has_range = |start, end| principal.prefixes().any(|it| is_within(it, start, end));
     match (principal, resource) {
         (Principal::Owner, _) => Ok(()),
         (Principal::Anonymous, _) => Err(Denial::Anonymous),
-        (_, Resource::Name(name)) if !name.starts_with(prefix) => Err(Denial::OutsidePrefix),
+        (_, Resource::Name(name)) if !principal.has_name(name) => Err(Denial::OutsidePrefix),
         (_, Resource::Name(name)) if name.starts_with(RESERVED) => Err(Denial::Reserved),
-        (_, Resource::Range { start, end }) if !is_within(prefix, start, end) => {
-            Err(Denial::OutsidePrefix)
-        }
+        (_, Resource::Range { start, end }) if !has_range(start, end) => Err(Denial::OutsidePrefix),
         (_, Resource::Name(_) | Resource::Range { .. }) => Ok(()),
         (_, Resource::Lease(lease)) => check_lease(principal, lease),
     }
@@ -244,7 +244,7 @@ fn check_resource(principal: Principal<'_>, resource: Resource<'_>) -> Result<()
 /// Ending a lease deletes its keys and releases its locks, and renewing it keeps them.
 fn check_lease(principal: Principal<'_>, lease: &Lease) -> Result<(), Denial> {
     if let Some(owner) = principal.lease_owner() {
-        let is_within = |name: &Vec<u8>| name.starts_with(principal.prefix());
+        let is_within = |name: &Vec<u8>| principal.has_name(name);
         let is_own = match lease.is_chosen {
             true => lease.attached.iter().all(is_within),
             false => lease.granted_to.as_deref() == Some(owner.as_bytes()),
@@ -273,9 +273,22 @@ impl<'a> Principal<'a> {
     pub fn prefix(self) -> &'a [u8] {
         match self {
             Principal::Token { prefix, .. } => prefix,
-            Principal::App { prefix } => prefix.as_bytes(),
+            Principal::App { prefix, .. } => prefix.as_bytes(),
             Principal::Owner | Principal::User(_) | Principal::Anonymous => &[],
         }
+    }
+
+    /// Returns its own prefix, and those that it was granted.
+    fn prefixes(self) -> impl Iterator<Item = &'a [u8]> {
+        let granted: &[String] = match self {
+            Principal::App { granted, .. } => granted,
+            _ => &[],
+        };
+        core::iter::once(self.prefix()).chain(granted.iter().map(String::as_bytes))
+    }
+
+    fn has_name(self, name: &[u8]) -> bool {
+        self.prefixes().any(|prefix| name.starts_with(prefix))
     }
 
     /// Returns the name under which its leases are recorded, if it has a prefix.
@@ -283,7 +296,7 @@ impl<'a> Principal<'a> {
     pub fn lease_owner(self) -> Option<&'a str> {
         match self {
             Principal::Token { id, prefix: [_, ..], .. } => Some(id),
-            Principal::App { prefix } => Some(prefix),
+            Principal::App { prefix, .. } => Some(prefix),
             _ => None,
         }
     }
@@ -297,11 +310,23 @@ impl Denial {
         let app = prefix.trim_end_matches('/');
         let is_app = matches!(principal, Principal::App { .. });
         let text = match self {
-            Denial::OwnerOnly | Denial::Restricted if is_app => {
-                return format!("`{app}` is confined to its own keys, locks and events");
+            Denial::OwnerOnly if is_app => {
+                return format!(
+                    "`{app}` is confined, and this needs a token from `quorate token create NAME --admin`: \
+                     pass one in `secrets`"
+                );
+            }
+            Denial::Restricted if is_app => {
+                return format!(
+                    "`{app}` is confined to its own keys, locks and events, and this needs all of them: \
+                     add `confine.keys = [\"\"]` to its definition"
+                );
             }
             Denial::OutsidePrefix if is_app => {
-                return format!("`{app}` is confined to keys and locks that begin with `{prefix}`");
+                return format!(
+                    "`{app}` is confined to keys and locks that begin with `{prefix}`: for others, add \
+                     `confine.keys = [\"PREFIX\"]` to its definition"
+                );
             }
             Denial::OutsidePrefix => {
                 return format!(

@@ -70,11 +70,24 @@ fn a_restriction_never_adds_a_right() {
 }
 
 #[test]
+fn an_application_has_the_prefixes_that_it_was_granted() {
+    let granted = ["flags/".to_owned()];
+    let app = Principal::App { prefix: "shop/", granted: &granted };
+    let writes = |resource| authorize(app, Permission::Write, &[resource]).is_ok();
+    assert!(writes(Resource::Name(b"shop/a")) && writes(Resource::Name(b"flags/a")));
+    assert!(writes(Resource::Range { start: b"flags/", end: Some(b"flags0") }));
+    assert!(!writes(Resource::Name(b"mail/a")));
+    assert!(!writes(Resource::Range { start: b"flags/", end: Some(b"shop0") }));
+    assert_eq!(authorize(app, Permission::ReadAll, &[]), Err(Denial::Restricted));
+}
+
+#[test]
 fn only_the_owner_reaches_what_runs_the_cluster() {
     let attached = vec![b".quorate/app/shop".to_vec()];
     let lease = Lease { granted_to: Some(b"me".to_vec()), is_chosen: false, attached };
-    let others =
-        [token(b"", true, true), token(b".", true, true), Principal::App { prefix: "shop/" }];
+    let everything = [String::new()];
+    let app = Principal::App { prefix: "shop/", granted: &everything };
+    let others = [token(b"", true, true), token(b".", true, true), app];
     for principal in others {
         assert!(authorize(principal, Permission::Owner, &[]).is_err());
         for resource in [Resource::Name(b".quorate/tokens/1"), Resource::Lease(&lease)] {
@@ -100,7 +113,10 @@ fn what_a_token_changes_or_is_denied_leaves_a_trail() {
     for permission in PERMISSIONS {
         let writes = matches!(permission, Permission::Write | Permission::WriteAll);
         assert_eq!(trail(token(b"", true, true), permission, false) == Trail::Line, writes);
-        assert_eq!(trail(Principal::App { prefix: "a/" }, permission, true), Trail::Record);
+        assert_eq!(
+            trail(Principal::App { prefix: "a/", granted: &[] }, permission, true),
+            Trail::Record
+        );
         // Anyone could fill the log otherwise.
         assert_eq!(trail(Principal::Anonymous, permission, true), Trail::None);
     }

@@ -165,13 +165,13 @@ pub struct Definition {
     /// The program's working directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
-    /// The user that runs the program, by name or ID.
+    /// The user that runs the program, by name or ID. On nodes that run as root, `run` gets one of its own by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The host name that the program sees on every node, instead of the machine's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
-    /// Restricts the program to its own keys, locks and events.
+    /// What the program's access token permits beyond its own keys, locks and events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confine: Option<Confinement>,
     /// The program's resource limits.

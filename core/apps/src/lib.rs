@@ -75,6 +75,8 @@ mod limits;
 pub mod loss;
 #[doc(hidden)]
 pub mod new_volume;
+#[doc(hidden)]
+pub mod own_user;
 pub mod partition_data;
 pub mod placement;
 pub mod planted;

@@ -1,13 +1,18 @@
 //! The users of this machine, and the rights that this process gives up or hands out.
 
+mod creation;
+
 use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use nix::unistd::{Gid, Group, Uid, User, geteuid, setgid, setuid};
+use nix::unistd::{Gid, Group, Uid, User, getegid, geteuid, setgid, setuid};
+#[cfg(target_os = "linux")]
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
 use crate::{fs, tool};
+pub use creation::{can_become, can_create, create};
 
 /// A user account.
 #[derive(Clone, Debug)]
@@ -35,6 +40,14 @@ pub fn find(name: &str) -> io::Result<Option<Account>> {
     };
     let Some(User { name, uid, gid, dir, .. }) = found else { return Ok(ask_getent(name)) };
     Ok(Some(Account { name, uid: uid.as_raw(), gid: gid.as_raw(), home: dir }))
+}
+
+/// Returns the user of this process, who need not be in the user database.
+#[must_use]
+pub fn current() -> Account {
+    let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
+    let unlisted = || Account { name: uid.to_string(), uid, gid, home: "/".into() };
+    find(&uid.to_string()).ok().flatten().unwrap_or_else(unlisted)
 }
 
 /// Looks up a group by name or id, and returns both.
@@ -93,6 +106,44 @@ pub fn switch_to(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     set_groups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     setgid(Gid::from_raw(gid))?;
     Ok(setuid(Uid::from_raw(uid))?)
+}
+
+/// Like [`switch_to`], but this process and the programs that it executes can still bind ports below 1024.
+///
+/// # Errors
+///
+/// Fails unless this process runs as root on Linux.
+#[cfg(target_os = "linux")]
+pub fn switch_keeping_ports(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
+    let ports = CapabilitySet::NET_BIND_SERVICE;
+    if !thread::capabilities(None)?.permitted.contains(ports) {
+        return switch_to(uid, gid, groups);
+    }
+
+    thread::set_keep_capabilities(true)?;
+    switch_to(uid, gid, groups)?;
+    let kept = CapabilitySets { effective: ports, permitted: ports, inheritable: ports };
+    thread::set_capabilities(None, kept)?;
+    // Some sandboxes have no ambient set, and most programs need no such port.
+    let _ = thread::configure_capability_in_ambient_set(ports, true);
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+pub use self::switch_to as switch_keeping_ports;
+
+/// Returns whether this process may create mounts.
+#[cfg(target_os = "linux")]
+#[must_use]
+pub fn can_mount() -> bool {
+    thread::capabilities(None).is_ok_and(|it| it.effective.contains(CapabilitySet::SYS_ADMIN))
+}
+
+/// Returns whether this process may create mounts.
+#[cfg(not(target_os = "linux"))]
+#[must_use]
+pub fn can_mount() -> bool {
+    false
 }
 
 #[cfg(target_os = "linux")]

@@ -28,6 +28,7 @@ pub mod images;
 mod interfaces;
 pub mod libraries;
 pub mod output;
+pub mod own_user;
 pub mod private;
 pub mod probe;
 pub mod quoted;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use quorate_core::apps::own_user;
 use quorate_platform::fs::{self, Permissions};
 use quorate_platform::users::Account;
 use tracing::warn;
@@ -44,6 +45,10 @@ pub struct Closed(String, String);
 
 /// Checks that `user` can pass through the directories above `apps`.
 pub fn check_passable(apps: &Path, user: &Account) -> Result<(), Closed> {
+    // Such a user gets a passage of its own when a command starts.
+    if own_user::IDS.contains(&user.uid) {
+        return Ok(());
+    }
     // A group's permission may be an access control list that admits the user.
     let is_closed = |it: fs::Metadata| it.uid() != user.uid && it.mode() & PASSAGE == 0;
     let closed = apps.ancestors().skip(1).filter(|it| it.metadata().is_ok_and(is_closed));

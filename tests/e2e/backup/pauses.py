@@ -21,6 +21,7 @@ class Case(unittest.TestCase):
     def setUp(self) -> None:
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.directory), "QUORATE_NO_AUTO_NAME": "true"}
+        self.env["QUORATE_NO_APP_USERS"] = "true"
 
     def serve(self, tls: ssl.SSLContext | None = None) -> MemoryS3:
         s3 = self.enterContext(MemoryS3(tls))

@@ -20,6 +20,8 @@ ANY_PORT = "127.0.0.1:0"
 BANNER = re.compile(rb'^\{.*"listens".*\}$', re.MULTILINE)
 # Tests count entries and compare digests, which a write in the background would disturb.
 os.environ.setdefault("QUORATE_NO_AUTO_NAME", "true")
+# The tests' programs write to the tests' own directories.
+os.environ.setdefault("QUORATE_NO_APP_USERS", "true")
 
 
 @cache

@@ -57,6 +57,8 @@ enum Identity {
 struct App {
     grant: Arc<Grant>,
     prefix: String,
+    /// The further prefixes that it has for this request.
+    granted: Vec<String>,
     token: String,
 }
 
@@ -86,6 +88,22 @@ impl Caller {
         Caller(Identity::User(Arc::new(rights)))
     }
 
+    /// Returns the caller of a request that concerns only `store`, which an application may have been granted.
+    #[must_use]
+    pub fn in_store(self, store: &str) -> Caller {
+        match &self.0 {
+            Identity::App(app) if app.grant.confinement.stores.iter().any(|it| it == store) => {
+                Caller(Identity::App(Arc::new(App {
+                    grant: Arc::clone(&app.grant),
+                    prefix: app.prefix.clone(),
+                    granted: vec![String::new()],
+                    token: app.token.clone(),
+                })))
+            }
+            _ => self,
+        }
+    }
+
     fn principal(&self) -> Principal<'_> {
         match &self.0 {
             Identity::Owner(_) => Principal::Owner,
@@ -96,7 +114,7 @@ impl Caller {
                 reads: !token.write_only,
                 writes: !token.read_only,
             },
-            Identity::App(app) => Principal::App { prefix: &app.prefix },
+            Identity::App(app) => Principal::App { prefix: &app.prefix, granted: &app.granted },
             Identity::User(rights) => Principal::User(rights),
             Identity::Anonymous => Principal::Anonymous,
         }
@@ -189,7 +207,7 @@ impl Caller {
         if let Identity::User(rights) = &self.0 { Some(rights) } else { None }
     }
 
-    /// Returns the caller's permissions, if it is a confined application.
+    /// Returns the caller's permissions, if it is an application.
     #[must_use]
     pub fn grant(&self) -> Option<&Grant> {
         if let Identity::App(app) = &self.0 { Some(&app.grant) } else { None }
@@ -326,14 +344,15 @@ impl Authenticator {
         Ok(caller)
     }
 
-    /// Returns the confined application that has this token.
+    /// Returns the application that has this token.
     pub fn application(&self, token: &str) -> Result<Caller, Failure> {
         let Some(grant) = self.apps.as_ref().and_then(|apps| apps.grant(token)) else {
             let message =
                 "an application's token is valid only on its node, until its program stops";
             return Err(Failure::refused(message));
         };
-        let app = App { prefix: grant.prefix(), grant, token: token.to_owned() };
+        let granted = grant.confinement.keys.clone();
+        let app = App { prefix: grant.prefix(), granted, grant, token: token.to_owned() };
         Ok(Caller(Identity::App(Arc::new(app))))
     }
 

@@ -49,6 +49,9 @@ pub(super) struct ConnectionInfo {
     pub(super) place: Option<Arc<Connection>>,
 }
 
+/// The prefix of a store's own routes. A secondary store's requests are rewritten to it.
+const STORE_ROUTES: &str = "/v1/stores/main/";
+
 /// The paths that a listener serves even when it is full.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
@@ -70,7 +73,10 @@ impl Caller {
         let Some(authorization) = request.headers.get(header::AUTHORIZATION) else {
             return Ok(Caller::default());
         };
-        let caller = bearer(state, authorization, ends.peer).await?;
+        let mut caller = bearer(state, authorization, ends.peer).await?;
+        if request.uri.path().starts_with(STORE_ROUTES) {
+            caller = caller.in_store(&state.store);
+        }
         if let Some(Err(full)) = ends.place.as_ref().map(|place| place.authenticated())
             && !PROBES.contains(&request.uri.path())
         {
@@ -105,8 +111,8 @@ impl Caller {
     /// Narrows `prefix` to the keys that this caller may access. Fails if it may access none of
     /// them.
     pub(super) fn narrowed(&self, prefix: Vec<u8>) -> Result<Vec<u8>, Problem> {
-        let prefix =
-            if self.prefix().starts_with(&prefix) { self.prefix().to_vec() } else { prefix };
+        let is_wider = self.prefix().starts_with(&prefix) && self.check_key(&prefix).is_err();
+        let prefix = if is_wider { self.prefix().to_vec() } else { prefix };
         self.check_key(&prefix).map(|()| prefix)
     }
 
@@ -326,7 +332,7 @@ async fn bearer(
     })
 }
 
-/// Returns the response to a confined application that exceeds its permissions.
+/// Returns the response to an application that exceeds its permissions.
 pub(super) fn confined(why: &Wrong) -> Problem {
     forbidden(why.to_string())
 }

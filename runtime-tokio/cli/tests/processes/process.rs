@@ -79,6 +79,8 @@ pub(crate) fn asked<S: AsRef<OsStr>>(mut command: Command, data: &Path, args: &[
     command.env("QUORATE_HTTP", "off").env("QUORATE_APPS", "true");
     // Tests count entries and compare digests, which a write in the background would disturb.
     command.env("QUORATE_NO_AUTO_NAME", "true");
+    // The tests' programs write to the tests' own directories. `apps::confinement` has the default.
+    command.env("QUORATE_NO_APP_USERS", "true");
     command
         .arg("--data")
         .arg(data)

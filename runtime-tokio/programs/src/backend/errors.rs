@@ -111,6 +111,10 @@ pub enum UserError {
     #[error("cannot look up the user `{0}`: {1}")]
     Lookup(String, io::Error),
     #[error(
+        "cannot create the application's user `{0}` on this machine ({1}): fix that, or set `user`"
+    )]
+    Create(String, io::Error),
+    #[error(
         "there is no user `{0}` on this machine: create it with `useradd --system {account}`, \
          or change `user`",
         account = useradd_arguments(.0)

@@ -258,10 +258,27 @@ pub async fn remove_kept(
     Ok(record.clear()?)
 }
 
-/// Looks up a user of this machine by name or ID.
+/// Looks up a user of this machine by name or ID. An application's own user is created at its first use.
 pub fn find_user(name: &str) -> Result<Account, UserError> {
+    if let Some(id) = quorate_core::apps::own_user::id_of(name) {
+        return provide_user(name, id);
+    }
     let user = users::find(name).map_err(|error| UserError::Lookup(name.to_owned(), error))?;
     user.ok_or_else(|| UserError::Missing(name.to_owned()))
+}
+
+/// Returns an application's own user, and creates it if necessary. Where no other user is possible, the node's own
+/// stands in for it.
+fn provide_user(name: &str, id: u32) -> Result<Account, UserError> {
+    if !users::can_become(id) {
+        return Ok(users::current());
+    }
+    let find = || users::find(name).map_err(|error| UserError::Lookup(name.to_owned(), error));
+    if let Some(account) = find()?.filter(|it| it.uid == id && it.home.is_dir()) {
+        return Ok(account);
+    }
+    users::create(name, id).map_err(|error| UserError::Create(name.to_owned(), error))?;
+    find()?.ok_or_else(|| UserError::Missing(name.to_owned()))
 }
 
 fn task() -> Option<Task> {

@@ -206,9 +206,8 @@ pub struct Spec {
     #[serde(default)]
     pub predates_refusals: bool,
     pub user: Option<String>,
-    /// The user of a confined program, unit or container, who must not control the node.
-    #[serde(default)]
-    pub confined_user: Option<String>,
+    /// Whether the definition has `confine`. Its user must then be able to reach `dir` by itself.
+    pub is_confined: bool,
     /// The files and directories that are given to the program's user.
     pub owned: Vec<PathBuf>,
     /// Where the artifact's [placeholders](crate::artifact::placeholders) are kept.
@@ -277,6 +276,7 @@ fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
         return ExitCode::FAILURE;
     };
     let mut command = Command::new(&program);
+    command.args(args);
     let entered = Entry::inside(&directory).and_then(|it| env::set_current_dir(it.path()));
     let switched = entered
         .map_err(|error| format!("cannot enter {}: {error}", directory.display()))
@@ -288,7 +288,7 @@ fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     // Its orphans can then be found after a timeout.
     let _ = quorate_platform::process::adopt_orphans();
     let exec = || {
-        let error = command.args(args).exec();
+        let error = command.exec();
         backend::explain_failure(&command, &error)
     };
     let _ = writeln!(io::stderr(), "{}", switched.err().unwrap_or_else(exec));

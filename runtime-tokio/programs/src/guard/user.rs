@@ -1,14 +1,18 @@
 //! Runs a program as another user. The watchdog looks the user up and gives it the databases, and
 //! its child then switches to that user.
 
+mod passage;
+
 use std::env;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, fchown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access, geteuid};
+use quorate_core::apps::own_user;
 use quorate_platform::fs::{self, File};
 use quorate_platform::users;
 use serde::{Deserialize, Serialize};
@@ -36,8 +40,15 @@ pub(super) enum AccountError {
     Groups(String, io::Error),
     #[error("cannot look up the user that the node runs as: {0}")]
     OwnUser(io::Error),
-    #[error("it cannot be confined, because the user `{0}` controls the node: set another `user`")]
-    Privileged(String),
+    #[error(
+        "cannot open the way to its files for the user `{0}` ({1}): set `user = \"root\"` to do without"
+    )]
+    Passage(String, io::Error),
+    #[error(
+        "it runs as its own user `{0}`, who has no access to {1}: run `chmod o+rX {1}`, or set \
+         `user = \"root\"`"
+    )]
+    Unreadable(String, PathBuf),
     #[error("cannot admit the user {0} to the application's directory: {1}")]
     Admit(u32, io::Error),
     /// The message of [`quorate_files::create_directory`].
@@ -51,10 +62,13 @@ pub(super) enum AccountError {
     Switch(String, io::Error),
     #[error("cannot find its `dir`: {0}")]
     NoDir(io::Error),
-    #[error("the user `{0}` cannot write to the directory of its database: run `chown {0} {1}`")]
+    #[error(
+        "the user `{0}` cannot write to the directory of its database: run `chown {0} {1}`, or set `user = \"root\"`"
+    )]
     ReadOnly(String, PathBuf),
     #[error(
-        "the user `{0}` cannot enter {1} to reach {2}: run `chmod o+x {1}`, or change the path"
+        "the user `{0}` cannot enter {1} to reach {2}: run `chmod o+x {1}`, change the path, or set \
+         `user = \"root\"`"
     )]
     Closed(String, PathBuf, &'static str),
 }
@@ -80,14 +94,13 @@ impl Account {
     /// Looks up the user in `spec`, and makes it the owner of the program's files. Returns `None` if
     /// the program runs as the node's user.
     pub(super) fn prepare(spec: &Spec) -> Result<Option<Account>, AccountError> {
-        spec.confined_user.iter().try_for_each(|user| check_unprivileged(user))?;
         let Some(account) = Account::find(spec.user.as_deref())? else {
             return admit_owner(spec).map(|()| None);
         };
         give(spec, (account.uid, account.gid))?;
         let directories = spec.files.iter().flat_map(|files| &files.directories);
         let directories = directories.map(|(_, path)| path).chain(&spec.volumes).cloned().collect();
-        let is_confined = spec.confined_user.is_some();
+        let is_confined = spec.is_confined;
         Ok(Some(Account { databases: spec.databases.clone(), directories, is_confined, ..account }))
     }
 
@@ -141,17 +154,8 @@ fn admit_owner(spec: &Spec) -> Result<(), AccountError> {
     admitted.map_err(|error| AccountError::Admit(file.uid(), error))
 }
 
-fn check_unprivileged(user: &str) -> Result<(), AccountError> {
-    let name = user.split_once(':').map_or(user, |(name, _)| name);
-    let uid = name.parse().or_else(|_| find_user(name).map(|it| it.uid))?;
-    if uid == 0 || uid == geteuid().as_raw() {
-        return Err(AccountError::Privileged(name.to_owned()));
-    }
-    Ok(())
-}
-
-/// Changes the owner of the program's databases and replicated directories, but not of the
-/// directories' contents. The user may have put links there.
+/// Changes the owner of the program's databases and replicated directories. The user may have put links
+/// there, so the directories' contents change only when an application's own user takes them over from root.
 pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), AccountError> {
     let failed = |path: &Path, error| AccountError::Give(path.to_owned(), uid, error);
     // The working directory is the application's own.
@@ -161,6 +165,10 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), AccountErr
         let directory = quorate_files::create_directory(path).map_err(AccountError::Directory)?;
         if let Some(found) = directory.metadata().ok().filter(|it| it.uid() == 0) {
             let open = format!("/proc/self/fd/{}", directory.as_raw_fd());
+            if own_user::IDS.contains(&uid) {
+                give_contents(open.as_ref(), &found, (uid, gid))
+                    .map_err(|error| failed(path, error))?;
+            }
             chown(open, Some(uid), new_group(&found, gid)).map_err(|error| failed(path, error))?;
         }
     }
@@ -178,6 +186,28 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), AccountErr
         }
     };
     spec.owned.iter().try_for_each(|path| give_one(path).map_err(|error| failed(path, error)))
+}
+
+/// Gives away root's files in `directory`. Each directory changes after its contents, and only root can write
+/// to it until then, so nobody can redirect the walk.
+fn give_contents(directory: &Path, own: &fs::Metadata, (uid, gid): (u32, u32)) -> io::Result<()> {
+    let others_write = if own.gid() == 0 { 0o002 } else { 0o022 };
+    if own.mode() & others_write != 0 {
+        return Ok(());
+    }
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let found = path.symlink_metadata()?;
+        // A file with other hard links also lies elsewhere.
+        if found.uid() != 0 || found.dev() != own.dev() || (!found.is_dir() && found.nlink() > 1) {
+            continue;
+        }
+        if found.is_dir() {
+            give_contents(&path, &found, (uid, gid))?;
+        }
+        lchown(&path, Some(uid), (found.gid() == 0).then_some(gid))?;
+    }
+    Ok(())
 }
 
 /// A file whose group is not its owner's was shared on purpose, and keeps that group.
@@ -211,8 +241,12 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
         });
         given.map_err(|error| AccountError::Streams(name.clone(), error))?;
     }
-    let switched = users::switch_to(uid, gid, &groups);
-    switched.map_err(|error| AccountError::Switch(name.clone(), error))?;
+    if own_user::IDS.contains(&uid) {
+        switch_to_own(&name, (uid, gid), &groups, command)?;
+    } else {
+        let switched = users::switch_to(uid, gid, &groups);
+        switched.map_err(|error| AccountError::Switch(name.clone(), error))?;
+    }
     let defaults =
         [("HOME", home.as_os_str()), ("USER", name.as_ref()), ("LOGNAME", name.as_ref())];
     for (variable, value) in defaults {
@@ -235,6 +269,34 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
         }
     }
     Ok(())
+}
+
+/// Switches to an application's own user. Nobody has prepared the machine for that user, so it keeps two
+/// things that root had: the way to the paths of `command`, and the ports below 1024.
+fn switch_to_own(
+    name: &str,
+    (uid, gid): (u32, u32),
+    groups: &[u32],
+    command: &Command,
+) -> Result<(), AccountError> {
+    let current = env::current_dir().map_err(AccountError::NoDir)?;
+    passage::open(command, &current).map_err(|error| AccountError::Passage(name.into(), error))?;
+    let switched = users::switch_keeping_ports(uid, gid, groups);
+    switched.map_err(|error| AccountError::Switch(name.into(), error))?;
+
+    // A file can be renamed between a relative and an absolute path only if both are in the same mount.
+    check_passage(name, &current, "its `dir`")?;
+    env::set_current_dir(&current).map_err(AccountError::NoDir)?;
+
+    // The program would only report "permission denied", which puzzles whoever started the node as root.
+    let program = Some(command.get_program()).filter(|it| it.as_encoded_bytes().contains(&b'/'));
+    let script = command.get_args().find(|it| !it.as_encoded_bytes().starts_with(b"-"));
+    let is_denied = |path: &PathBuf| {
+        let rights = [AccessFlags::R_OK, AccessFlags::X_OK];
+        rights.into_iter().all(|right| access(path, right) == Err(Errno::EACCES))
+    };
+    let denied = program.into_iter().chain(script).map(|it| current.join(it)).find(is_denied);
+    denied.map_or(Ok(()), |path| Err(AccountError::Unreadable(name.into(), path)))
 }
 
 /// Checks that this process, which runs as the user `name`, can enter `directory` to reach `what`.

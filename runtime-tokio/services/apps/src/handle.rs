@@ -55,17 +55,10 @@ impl Apps {
         }
     }
 
-    /// Returns the permissions of the confined program that has this access token, while it runs.
+    /// Returns the permissions of the program that has this access token, while it runs.
     #[must_use]
     pub fn grant(&self, token: &str) -> Option<Arc<Grant>> {
         self.local.tokens.check(token)
-    }
-
-    /// Returns the user id of each confined application, and its access token while it runs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn confined_users(&self) -> Vec<(u32, Option<String>)> {
-        self.local.tokens.users()
     }
 
     /// Returns this node's open replicas of an application's databases.

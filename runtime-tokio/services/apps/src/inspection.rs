@@ -13,6 +13,7 @@ use nix::unistd::geteuid;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::image::pinned_id;
+use quorate_core::apps::own_user;
 use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_platform::{fs, users};
@@ -54,7 +55,7 @@ pub(crate) enum Obstacle {
     User(#[from] UserError),
     #[error("only a node that runs as root can start it as the user `{0}`")]
     NeedsRoot(String),
-    #[error("the user `{0}` has no access to {1}: `chmod o+rx` it")]
+    #[error("the user `{0}` has no access to {1}: `chmod o+rx` it, or set `user = \"root\"`")]
     NoAccess(String, PathBuf),
     #[error("`{0}` is missing: install it")]
     NoScript(String),
@@ -264,7 +265,11 @@ impl Inspector {
             let bits = if may_be_in_group { 0o011 } else { 0o001 };
             found.uid() != user.uid && found.mode() & bits == 0
         };
+        // An application's own user is let through the directories on the way.
+        let is_own = own_user::IDS.contains(&user.uid);
+        let checked = if is_own { usize::from(!path.is_dir()) } else { usize::MAX };
         path.ancestors()
+            .take(checked)
             .filter(is_closed)
             .last()
             .map_or(Ok(()), |closed| Err(Obstacle::NoAccess(user.name, closed.to_owned())))
@@ -321,7 +326,13 @@ impl Inspector {
         let path = self.candidates(name).into_iter().find(|it| is_program(it))?;
         let user = definition.user.as_deref().map(find_user).transpose().ok()?;
         let user = user.map(|it| (it.uid, it.gid));
-        let is_known = !is_unknown && !self.is_replicated(&path);
+        // The loader has no passage through private directories, so it may miss what the program finds.
+        let is_private = |it: &Path| fs::metadata(it).is_ok_and(|it| it.mode() & 0o001 == 0);
+        let places: Vec<PathBuf> =
+            env::split_paths(&search).chain(fs::canonicalize(&path).ok()).collect();
+        let is_hidden = user.is_some_and(|(uid, _)| own_user::IDS.contains(&uid))
+            && places.iter().any(|it| it.ancestors().any(is_private));
+        let is_known = !is_unknown && !is_hidden && !self.is_replicated(&path);
         is_known.then(|| Loadable { path, directory: self.locate("."), search, user })
     }
 

@@ -107,7 +107,7 @@ pub use quorate_programs::backend::stack::takeover::Original;
 #[doc(hidden)]
 pub use quorate_programs::backend::stack::{StackError, output_name};
 #[doc(hidden)]
-pub use quorate_programs::{host_name, quoted, relay, terminal};
+pub use quorate_programs::{host_name, own_user, quoted, relay, terminal};
 pub use quorate_replica_host::databases::Database;
 pub use quorate_replica_host::databases::damage::Damage;
 #[doc(hidden)]

@@ -289,7 +289,6 @@ impl Runner {
             let view = self.supervisor.view();
             self.steps.offers.reconcile(view);
             self.steps.serving.reconcile(view, &self.node_context.node, &self.steps.provisions);
-            self.steps.tokens.retain_users(|app| view.app(app).is_some());
             self.databases.abandon_leftovers(view);
             self.databases.follow_tiers(view);
             self.preparations.reconcile(view, &self.node_context.node, &self.databases);

@@ -17,6 +17,7 @@ use quorate_core::apps::artifact::expand_value;
 use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::hooks::{Hook, Invocation};
+use quorate_core::apps::own_user::id_of;
 use quorate_core::apps::process::Limits;
 use quorate_core::apps::record::{Key, View};
 use quorate_core::apps::ring::registry::RingKey;
@@ -189,6 +190,10 @@ impl Steps {
             if !self.extractions.contains_key(&definition.name)
                 && let Some(config) = directories(&self.folder, self.node.id(), definition)
             {
+                // The files' owner must exist first. The inspection reports a failure.
+                if let Some(user) = definition.user.as_deref().filter(|it| id_of(it).is_some()) {
+                    let _ = backend::find_user(user);
+                }
                 let task = AbortOnDropHandle::new(task::spawn(keep_extracted(config)));
                 self.extractions.insert(definition.name.clone(), (definition.clone(), task));
             }
@@ -217,10 +222,8 @@ impl Steps {
             Step::Start => {
                 self.started.insert(app.clone(), Arc::clone(definition));
                 self.offers.begin(app, definition);
-                self.tokens.set_user(definition);
-                match definition.confine.clone() {
-                    Some(confinement) => self.tokens.issue(Grant { app: app.clone(), confinement }),
-                    None => self.tokens.revoke(app),
+                if let Some(grant) = Grant::of(app, definition.confine.as_ref()) {
+                    self.tokens.issue(grant);
                 }
                 self.start(app, (run, token), definition, until, databases);
             }
@@ -444,7 +447,6 @@ impl Steps {
 
     /// Runs a hook on behalf of the program that has the fencing token `token`.
     pub(crate) fn run_hook(&mut self, definition: &Definition, token: u64, invocation: Invocation) {
-        self.tokens.set_user(definition);
         // A hook belongs to the running version, whose artifact is on this node.
         let running = self.started.get(&definition.name).and_then(|it| it.artifact.clone());
         let definition =
@@ -490,7 +492,7 @@ impl Steps {
             stop_ms: definition.stop_within.0,
             max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
             predates_refusals: self.predates_refusals,
-            confined_user: definition.user.clone().filter(|_| definition.confine.is_some()),
+            is_confined: definition.confine.is_some(),
             // A proxy process passes these to its unit or container.
             user: definition.user.clone().filter(|_| !outside),
             limits: if outside { Limits::default() } else { definition.limits },

@@ -1,27 +1,23 @@
-//! The access tokens of [confined](quorate_core::apps::confinement) programs. Each is valid on this
+//! The programs' [access tokens](quorate_core::apps::confinement). Each is valid on this
 //! node until its program has stopped.
 
 use std::fmt;
 use std::sync::Arc;
 
 use quorate_core::apps::confinement::Grant;
-use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
-use quorate_programs::backend::find_user;
 use quorate_runtime_tokio::host::secret;
 use tokio::sync::watch;
 
-/// The prefix of a confined program's token, which has the form `qra_APP_SECRET`.
+/// The prefix of a program's token, which has the form `qra_APP_SECRET`.
 pub const APP_TOKEN_PREFIX: &str = "qra_";
 
 /// Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct Tokens {
     issued: watch::Sender<SortedMap<Name, (String, Arc<Grant>)>>,
-    /// The users of the confined applications. They outlast the tokens, as a hook may.
-    users: watch::Sender<SortedMap<Name, u32>>,
 }
 
 impl fmt::Debug for Tokens {
@@ -39,33 +35,6 @@ impl Tokens {
 
     pub(crate) fn revoke(&self, app: &Name) {
         self.issued.send_modify(|all| drop(all.remove(app)));
-    }
-
-    /// Records the user of an application, if it is confined.
-    pub(crate) fn set_user(&self, definition: &Definition) {
-        let user = definition.user.as_deref().filter(|_| definition.confine.is_some());
-        let name = user.map(|user| user.split_once(':').map_or(user, |(name, _)| name));
-        // The program of an unknown user does not start.
-        let uid =
-            name.and_then(|name| name.parse().ok().or_else(|| Some(find_user(name).ok()?.uid)));
-        self.users.send_modify(|all| match uid {
-            Some(uid) => _ = all.insert(definition.name.clone(), uid),
-            None => _ = all.remove(&definition.name),
-        });
-    }
-
-    /// Forgets the users of the applications that have been removed and have stopped.
-    pub(crate) fn retain_users(&self, exists: impl Fn(&Name) -> bool) {
-        let is_gone = |app: &&Name| !exists(app) && self.of(app).is_none();
-        let gone: Vec<Name> = self.users.borrow().keys().filter(is_gone).cloned().collect();
-        for app in gone {
-            self.users.send_modify(|all| _ = all.remove(&app));
-        }
-    }
-
-    /// Returns the users of the confined applications, each with its current token.
-    pub(crate) fn users(&self) -> Vec<(u32, Option<String>)> {
-        self.users.borrow().iter().map(|(app, uid)| (*uid, self.of(app))).collect()
     }
 
     pub(crate) fn of(&self, app: &Name) -> Option<String> {

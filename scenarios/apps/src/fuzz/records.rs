@@ -5,7 +5,9 @@
 //! alone. An unreadable value counts as absent, except that an application retains its previous
 //! record. Deleted keys leave no state. A zone fails over to its most advanced complete replica.
 
+use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::own_user;
 use quorate_core::apps::record::{App, Card, CopyReport, Key, State, Synced, Table, View, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
 use quorate_core::apps::words::{Id, Name, Span};
@@ -68,6 +70,26 @@ fn followed(rng: &mut Rng) -> Followed {
     }
 }
 
+/// Checks what an application gets that is applied without `user` and `confine`.
+fn check_identity(view: &View, name: &Name) -> Result<(), String> {
+    let mut definition = Definition::new(name.clone(), vec!["/bin/app".to_owned()]);
+    let prefix = Grant::of(name, None).map(|grant| grant.prefix());
+    check_equal(
+        "a token must be for the application's own keys",
+        prefix,
+        Some(format!("{name}/")),
+    )?;
+
+    let keeps_user = view.app(name).is_some_and(|app| !app.definition.run.is_empty());
+    let is_refused = own_user::assign(view, &mut definition, true).is_err();
+    let has_own = definition.user.as_deref().and_then(own_user::id_of).is_some();
+    check_equal(
+        "only a new application gets its own user, or waits for older nodes",
+        has_own || is_refused,
+        !keeps_user,
+    )
+}
+
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut view, mut model) = (View::default(), ViewModel::default());
     for step in 0..120 {
@@ -75,6 +97,7 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         let (key, value) = model.draw(rng, (name.clone(), other.clone(), at), mark);
         view.take(key.text().as_bytes(), value.as_deref());
         model.answers(&view, (&name, &other, at))?;
+        check_identity(&view, &name)?;
         model.zones(&view, &name, mark).map_err(|wrong| format!("step {step}: {wrong}"))?;
     }
     for key in model.all.into_keys().chain(model.unread.into_iter().map(Key::App)) {

@@ -254,7 +254,8 @@ impl DevNode {
         let mut command = Command::new(std::env::current_exe().map_err(at(&self.data))?);
         // The user's settings are for the ordinary node.
         for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"QUORATE_") && name != PORTABLE {
+            let is_kept = name == PORTABLE || name == quorate_app_host::own_user::OPT_OUT;
+            if name.as_encoded_bytes().starts_with(b"QUORATE_") && !is_kept {
                 command.env_remove(name);
             }
         }

@@ -1,10 +1,11 @@
-//! What a confined application's token permits.
+//! What an application has by default: a token for its own data, and on a root node a user of its own.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use serde_json::json;
+
 use super::Shop;
-use super::commands::until_reported;
 use crate::http::request;
 use crate::process::TestNode;
 
@@ -15,20 +16,11 @@ async fn a_confined_application_uses_only_its_own_keys_locks_and_events() {
     let (mut node, shop) = (TestNode::new(), Shop::new());
     node.start_with(&["--http", "127.0.0.1:0"]);
     node.run(&["cluster", "init"]).ok();
-    assert!(
-        node.run(&["app", "apply", &shop.file(PROGRAM, "confine = {}")])
-            .refused(2)
-            .contains("`user`")
-    );
-    fs::set_permissions(shop.home.path(), Permissions::from_mode(0o777)).unwrap();
-    let own = fs::metadata(&node.data).unwrap().uid();
-    let user = if own == 0 { "nobody".to_owned() } else { own.to_string() };
     node.run(&["store", "create", "more"]).ok();
-    let settings = format!("user = '{user}'\nttl = '1m'\nconfine.call = ['billing']");
-    node.run(&["app", "apply", &shop.file(PROGRAM, &settings)]).ok();
-    if own != 0 {
-        return until_reported(&node, "controls the node").await;
-    }
+    node.run(&["store", "create", "granted"]).ok();
+    let settings = "ttl = '1m'\n[confine]\ncall = ['billing']\nkeys = ['flags/']\n\
+                    stores = ['granted']\npublish = ['mail.*']";
+    node.run(&["app", "apply", &shop.file(PROGRAM, settings)]).ok();
     let notes = || fs::read_to_string(shop.notes()).unwrap_or_default();
     node.until_shop("it runs", |_| notes().ends_with('\n')).await;
     let notes = notes();
@@ -52,6 +44,9 @@ async fn a_confined_application_uses_only_its_own_keys_locks_and_events() {
         ("PUT", &format!("registry/keys/shop/a?fence={fence}"), 200),
         ("POST", "registry/names/shop/job", 200),
         ("POST", "events/shop.sold", 200),
+        ("PUT", "registry/keys/flags/a", 200),
+        ("PUT", "stores/granted/keys/a", 200),
+        ("POST", "events/mail.send", 200),
         ("GET", "call/billing/", 404),
         ("DELETE", &format!("registry/leases/{others}"), 404),
         ("GET", "stores/main/keys/shops/secret", 403),
@@ -75,4 +70,75 @@ async fn a_confined_application_uses_only_its_own_keys_locks_and_events() {
     assert!(listed.contains("shop/a") && !listed.contains("secret"), "{listed}");
     node.run(&["app", "remove", "shop"]).ok();
     assert_eq!(send("GET", "stores/main/keys/shop/a", "").status, 401);
+}
+
+/// Starts a node with the default choice of users.
+fn start_with_own_users(node: &mut TestNode) {
+    node.start_as(|mut up| {
+        up.env_remove("QUORATE_NO_APP_USERS").args(["--http", "127.0.0.1:0"]);
+        up
+    });
+}
+
+/// Runs `script`, from a file in a private directory, as the application `name`. Returns the first line
+/// of its output that follows `mark`.
+async fn output_of(node: &TestNode, name: &str, mark: &str, script: &str) -> String {
+    let home = tempfile::tempdir().unwrap();
+    let [program, definition] = ["run.sh", "app.toml"].map(|it| home.path().join(it));
+    fs::write(&program, format!("echo \"{mark} $({script})\"; exec sleep 999")).unwrap();
+    fs::set_permissions(&program, Permissions::from_mode(0o644)).unwrap();
+    fs::set_permissions(home.path(), Permissions::from_mode(0o700)).unwrap();
+    let run = json!(["sh", program]);
+    let text = format!("name = '{name}'\nrun = {run}\nttl = '1m'\nfiles = ['data']");
+    fs::write(&definition, text).unwrap();
+    node.run(&["app", "apply", definition.to_str().unwrap()]).ok();
+
+    let found = || {
+        let log = node.run(&["app", "logs", name]).out;
+        Some(log.split_once(&format!("{mark} "))?.1.lines().next()?.to_owned())
+    };
+    node.until("the script has run", |_| found().is_some()).await;
+    found().unwrap()
+}
+
+#[tokio::test]
+async fn an_application_has_only_its_own_files_and_keys() {
+    if !quorate_platform::users::can_mount() {
+        return crate::not_run::needs("root, for the applications' own users");
+    }
+    let mut node = TestNode::new();
+    start_with_own_users(&mut node);
+    node.run(&["cluster", "init"]).ok();
+    let put = r#"curl -so /dev/null -w '%{http_code}' -X PUT -d 1 \
+        -H "Authorization: Bearer $QUORATE_ACCESS_TOKEN" "$QUORATE_URL/v1/stores/main/keys/shop/a""#;
+
+    let writes = r#"touch "$HOME/a" "$QUORATE_FILES_1/a" && printf '%s ' "$(id -un)""#;
+    let shop = output_of(&node, "shop", "shop:", &format!("{writes}; {put}")).await;
+    let (user, status) = shop.split_once(' ').unwrap();
+    assert!(user.starts_with("quorate-app-") && status == "200", "{shop}");
+
+    let foreign = ["apps/shop/files/data/a", "owner.token", "http.headers", "identity.key"];
+    assert!(foreign.iter().all(|it| node.data.join(it).exists()));
+    let reads = foreign.map(|it| format!("test -r \"$QUORATE_DATA/{it}\" && printf '{it} ';"));
+    let script = format!("{writes}; {} {put}", reads.concat());
+    let mail = output_of(&node, "mail", "mail:", &script).await;
+    let (other, rest) = mail.split_once(' ').unwrap();
+    assert!(other.starts_with("quorate-app-") && other != user && rest == "403", "{mail}");
+    assert_eq!(fs::metadata(&node.data).unwrap().mode() & 0o777, 0o700);
+}
+
+#[tokio::test]
+async fn an_application_that_has_run_as_root_keeps_that_user() {
+    if !quorate_platform::users::can_mount() {
+        return crate::not_run::needs("root, for the applications' own users");
+    }
+    // This stores a definition without `user`, as 0.3.0 did.
+    let mut node = TestNode::up();
+    node.run(&["cluster", "init"]).ok();
+    assert_eq!(output_of(&node, "shop", "before:", "id -u").await, "0");
+
+    node.terminate();
+    start_with_own_users(&mut node);
+    assert_eq!(output_of(&node, "shop", "after:", "id -u").await, "0");
+    assert_ne!(output_of(&node, "mail", "new:", "id -u").await, "0");
 }

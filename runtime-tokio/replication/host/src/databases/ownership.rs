@@ -7,8 +7,10 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use quorate_core::apps::own_user;
 use quorate_core::apps::record::FileOwner;
 use quorate_platform::fs::{self, File, Metadata, Permissions};
+use quorate_platform::users;
 use tracing::warn;
 
 use super::mark::{self, CREATED, OWNERSHIP};
@@ -37,6 +39,10 @@ fn name_of(table: &str, id: u32) -> String {
 
 fn id_of(table: &str, name: Option<&str>) -> io::Result<Option<u32>> {
     let Some(name) = name else { return Ok(None) };
+    // This machine may not have created that account yet, or may use the node's own in its place.
+    if let Some(id) = own_user::id_of(name) {
+        return Ok(users::can_become(id).then_some(id));
+    }
     let account = accounts(table).into_iter().find(|(account, _)| account == name);
     let id = account.map(|(_, id)| id).or_else(|| name.parse().ok());
     id.map(Some).ok_or_else(|| io::Error::other(format!("{table} has no `{name}`")))
