@@ -10,14 +10,19 @@ use crate::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use crate::record::App;
 use crate::words::{Name, Wrong};
 
-/// The prefix of the keys under which the main store has artifacts.
+/// The prefix of the artifacts' names. 0.3.0 has stored them in the clear, under these keys of the main store.
 pub const ARTIFACTS: &str = ".quorate/artifact/";
+/// The prefix of the keys under which the main store has encrypted artifacts. 0.3.0 neither reads nor
+/// deletes them.
+pub const ENCRYPTED_ARTIFACTS: &str = ".quorate/encrypted-artifact/";
+/// The feature of the nodes that can decrypt an artifact.
+pub const ENCRYPTION: &str = "encrypted-artifacts";
 /// The beginning of the `artifact` of a definition whose files have been uploaded.
 pub const DIGEST_PREFIX: &str = "blake3:";
 /// How a reference to the path of a directory or a database begins.
 const PATH_VARIABLES: [&str; 3] = ["${QUORATE_FILES_", "${QUORATE_DATABASE_", "${QUORATE_VOLUME_"];
 
-/// Returns the prefix of the keys of an application's artifacts. The digest follows it.
+/// Returns the prefix of the names of an application's artifacts. The digest follows it.
 #[must_use]
 pub fn key_prefix(app: &Name) -> String {
     format!("{ARTIFACTS}{app}/")

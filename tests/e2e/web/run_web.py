@@ -69,7 +69,7 @@ def no_request_fails_in_deploys_and_switchovers(site: Site) -> None:
             load.await_progress()
     assert not load.failed, load.failed
     print(f"  {ROUNDS} deploys and switchovers, {len(load.acknowledged)} requests, none failed")
-    assert len(site.nodes[0].documents("list", ".quorate/artifact/")) <= 6
+    assert len(site.nodes[0].documents("list", ".quorate/encrypted-artifact/")) <= 6
 
 
 @case

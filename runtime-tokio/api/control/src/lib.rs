@@ -14,6 +14,7 @@ extern crate quorate_madsim_tokio as tokio_util;
 pub mod access;
 pub mod address;
 mod app;
+mod artifacts;
 pub mod audit;
 pub mod backup;
 pub mod backup_state;

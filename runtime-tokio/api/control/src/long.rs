@@ -4,7 +4,7 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use quorate_core::apps::artifact::ARTIFACTS;
+use quorate_app_host::secrets::artifacts::{Artifact, Writer};
 use quorate_core::entry::Link;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::Reference;
@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+use super::artifacts::{self, artifact_failure};
 use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::lines::read_payload;
@@ -26,6 +27,25 @@ const PIECE_BYTES: usize = 128 << 10;
 
 /// A stream of the pieces of a blob.
 pub type Pieces = mpsc::Receiver<io::Result<Bytes>>;
+
+/// An upload in progress.
+enum Destination {
+    Value(Upload),
+    Artifact(Box<Writer>),
+}
+
+impl Destination {
+    async fn write(&mut self, hosted: &Hosted, piece: Bytes) -> Result<(), Failure> {
+        match self {
+            Destination::Value(upload) => {
+                upload.write(piece).await.map_err(|error| node_failure(error.into()))
+            }
+            Destination::Artifact(writer) => {
+                writer.write(&piece).await.map_err(|error| artifact_failure(hosted, error))
+            }
+        }
+    }
+}
 
 /// Receives the blob that follows a request and stores it at `key`. Returns an I/O error if the
 /// sender disconnects.
@@ -43,8 +63,8 @@ pub(super) async fn receive_blob(
         if bytes == 0 {
             return Ok(finish(hosted, key, upload).await);
         }
-        if let Err(error) = upload.write(read_payload(from, bytes).await?.into()).await {
-            return Ok(Err(node_failure(error.into())));
+        if let Err(failure) = upload.write(hosted, read_payload(from, bytes).await?.into()).await {
+            return Ok(Err(failure));
         }
     }
 }
@@ -75,7 +95,7 @@ pub(super) async fn put(
 ) -> Result<WrittenDoc, Failure> {
     let mut upload = begin(hosted, &key).await?;
     while let Some(piece) = next_piece(source).await? {
-        upload.write(piece).await.map_err(|error| node_failure(error.into()))?;
+        upload.write(hosted, piece).await?;
     }
     finish(hosted, key, upload).await
 }
@@ -108,44 +128,47 @@ async fn next_piece(source: &mut Pieces) -> Result<Option<Bytes>, Failure> {
     Ok(piece.filter(|piece| !piece.is_empty()))
 }
 
-async fn begin(hosted: &Hosted, key: &Blob) -> Result<Upload, Failure> {
+async fn begin(hosted: &Hosted, key: &Blob) -> Result<Destination, Failure> {
     let request = Request::Put { key: key.clone(), value: Blob::default() };
-    if is_artifact(key) {
+    if let Some(artifact) = Artifact::at(&key.0) {
         is_open(hosted, &request)?;
-    } else {
-        may_write(hosted, &request)?;
+        let writer = Box::pin(artifacts::upload(hosted, artifact)).await?;
+        return Ok(Destination::Artifact(Box::new(writer)));
     }
-    hosted.node.upload().await.map_err(node_failure)
+    may_write(hosted, &request)?;
+    hosted.node.upload().await.map(Destination::Value).map_err(node_failure)
 }
 
-async fn finish(hosted: &Hosted, key: Blob, upload: Upload) -> Result<WrittenDoc, Failure> {
-    let done = upload.finish().await.map_err(NodeError::from);
-    let (reference, _pin) = done?;
-    if is_artifact(&key) {
-        let written = hosted.node.put(&key.0, reference.text().as_bytes()).await;
-        let Link { author, seq, hash } = written?;
-        return Ok(WrittenDoc {
-            author: author.to_string(),
-            seq,
-            hash: hash.to_string(),
-            reaches_nobody: false,
-        });
+async fn finish(hosted: &Hosted, key: Blob, upload: Destination) -> Result<WrittenDoc, Failure> {
+    match upload {
+        Destination::Value(upload) => {
+            let (reference, _pin) = upload.finish().await.map_err(NodeError::from)?;
+            let value = Blob(reference.text().into_bytes());
+            change(hosted, Request::Put { key, value }, None).await
+        }
+        Destination::Artifact(writer) => {
+            let written = Box::pin(writer.finish()).await;
+            let Link { author, seq, hash } = written.map_err(|it| artifact_failure(hosted, it))?;
+            Ok(WrittenDoc {
+                author: author.to_string(),
+                seq,
+                hash: hash.to_string(),
+                reaches_nobody: false,
+            })
+        }
     }
-    change(hosted, Request::Put { key, value: Blob(reference.text().into_bytes()) }, None).await
 }
 
-/// Returns whether `quorate app apply` may write this reserved key. Each node verifies the blob's digest.
-fn is_artifact(key: &Blob) -> bool {
-    key.0.starts_with(ARTIFACTS.as_bytes())
-}
-
-/// Sends the byte range `from..to` of the blob that `reference` refers to, in pieces.
+/// Sends the byte range `from..to` of the blob that `reference` refers to, or the artifact that it names, in pieces.
 pub(super) async fn read(
     hosted: &Hosted,
     reference: Blob,
     (from, to): (u64, Option<u64>),
     replies: &Replies,
 ) -> Result<(), Failure> {
+    if let Some(artifact) = Artifact::at(&reference.0).filter(|_| (from, to) == (0, None)) {
+        return Box::pin(artifacts::read(hosted, &artifact, replies)).await;
+    }
     if Reference::read(&reference.0).is_none() {
         return Err(Failure::usage("this is not a blob reference"));
     }

@@ -86,12 +86,12 @@ tagged! { "request"
         },
         /// Stores the blob that follows this request. The blob is sent in pieces, each preceded by
         /// its length as a little-endian `u32`, and ends with an empty piece. Older nodes support
-        /// neither this request nor `GetLong`.
+        /// neither this request nor `GetLong`. If `key` names an artifact, the node encrypts it.
         PutLong {
             key: Blob,
         },
         /// Reads the byte range `from..to` of the blob that `reference` refers to, as
-        /// [`Reply::Piece`]s.
+        /// [`Reply::Piece`]s. If `reference` names an artifact, the node decrypts all of that.
         GetLong {
             reference: Blob,
             from: u64,

@@ -4,6 +4,7 @@
 //! Each stream begins with a request and its verdict. Nothing reaches the program before that.
 
 pub mod access_log;
+mod artifact_key;
 pub mod exec;
 mod image;
 pub mod ingresses;
@@ -74,6 +75,8 @@ enum Request {
     ExecInTerminal(Name, Vec<String>),
     /// Answer this inquiry about a stack's next version. Both are in JSON. Only nodes that know plans are asked.
     Survey(Vec<u8>),
+    /// Send the value of this secret, which must be an artifact's key. It follows the verdict.
+    ArtifactKey(String),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -234,6 +237,7 @@ impl Instances {
                 send_verdict(&mut stream, image::confirm(&pin).await.as_ref().copied()).await
             }
             Request::Survey(inquiry) => survey::serve(apps, &inquiry, stream).await,
+            Request::ArtifactKey(name) => artifact_key::serve(&self.node, &name, stream).await,
             Request::Stage(definition) => {
                 let definition: Definition = serde_json::from_slice(&definition)?;
                 definition.check().map_err(io::Error::other)?;

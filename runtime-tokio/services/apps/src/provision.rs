@@ -1,6 +1,6 @@
 //! What a node provides before it starts a program: the artifact's files or the image, and the secrets.
 //!
-//! An artifact is extracted again once in each run of the node, from the blob that the store verifies, and
+//! An artifact is extracted again once in each run of the node, from its encrypted blob in the store, and
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
 
 mod extracted;
@@ -20,7 +20,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::unistd::geteuid;
-use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
@@ -41,6 +40,7 @@ use quorate_replica_host::databases::damage::DamageReporter;
 use quorate_replica_host::databases::path_of;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::cluster::Read;
 use quorate_runtime_tokio::task;
 use quorate_secrets::Value;
 use tokio::sync::{OnceCell, watch};
@@ -48,6 +48,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY;
+use crate::secrets::artifacts::{Artifact, ArtifactError, ArtifactStore, Reader};
 use crate::secrets::{SecretError, Secrets};
 use extracted::{Artifacts, Contents};
 use removal::{discard_artifacts, empty_trash, remove};
@@ -56,7 +57,7 @@ use removal::{discard_artifacts, empty_trash, remove};
 const ARTIFACTS: &str = "artifacts";
 /// The directory of the secrets' files in a container.
 const SECRETS_INSIDE: &str = "/run/secrets";
-/// How long to wait for an artifact's key, which may arrive after the definition.
+/// How long to wait for an artifact's entry and for its key, which may arrive after the definition.
 const KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why an artifact is needed.
@@ -93,6 +94,11 @@ pub(crate) enum ProvisionError {
         "its artifact does not have the digest in the definition: apply the definition file again"
     )]
     Altered,
+    #[error(
+        "no running node has encrypted its artifact's key for this one: start a node that has run \
+         applications, or apply the definition file again"
+    )]
+    NoArtifactKey,
     #[error("cannot extract its artifact: {0}")]
     Disk(#[from] io::Error),
     #[error("`{0}` in its artifact {1}")]
@@ -116,6 +122,16 @@ pub(crate) enum ProvisionError {
 impl From<NodeError> for ProvisionError {
     fn from(error: NodeError) -> ProvisionError {
         ProvisionError::Fetch(Box::new(error))
+    }
+}
+
+impl From<ArtifactError> for ProvisionError {
+    fn from(error: ArtifactError) -> ProvisionError {
+        match error {
+            ArtifactError::Store(error) => ProvisionError::Fetch(error),
+            ArtifactError::Key(error) => ProvisionError::Secret(error),
+            ArtifactError::Altered => ProvisionError::Altered,
+        }
     }
 }
 
@@ -440,22 +456,10 @@ impl Provisions {
             File::create_new(path)
         })
         .await?;
-        let key = key_prefix(app) + digest;
-        let deadline = Instant::now() + KEY_TIMEOUT;
-        let mut download = loop {
-            match self.node.read(key.as_bytes(), 0..u64::MAX).await? {
-                Some(download) => break download,
-                None if Instant::now() < deadline => sleep(RETRY / 10).await,
-                None => return Err(ProvisionError::Missing),
-            }
-        };
-        let mut hasher = blake3::Hasher::new();
-        while let Some(piece) = download.next().await.map_err(NodeError::from)? {
-            hasher.update(&piece);
+        let wanted = Artifact { app: app.clone(), digest: digest.to_owned() };
+        let mut reader = self.open_artifact(&wanted).await?;
+        while let Some(piece) = reader.next().await? {
             file = blocking(move || file.write_all(&piece).map(|()| file)).await?;
-        }
-        if hasher.finalize().to_hex().as_str() != digest {
-            return Err(ProvisionError::Altered);
         }
         let into = into.to_owned();
         let unpack = move || {
@@ -466,6 +470,29 @@ impl Provisions {
             Ok((Census::of(&into)?, Arc::new(Checksums::of(&into)?)))
         };
         Ok(blocking(unpack).await?)
+    }
+
+    /// Begins to read an artifact. This needs no quorum.
+    async fn open_artifact(&self, wanted: &Artifact) -> Result<Reader, ProvisionError> {
+        let store = ArtifactStore::new(&self.node);
+        let deadline = Instant::now() + KEY_TIMEOUT;
+        loop {
+            let obstacle = match store.find(wanted, Read::Local).await? {
+                Some(stored) => {
+                    let identity = self.node.identity();
+                    let key = stored.key.as_ref().map(|(name, it)| it.open(name, &identity));
+                    match key {
+                        Some(None) => ProvisionError::NoArtifactKey,
+                        key => return Ok(stored.read(key.flatten())),
+                    }
+                }
+                None => ProvisionError::Missing,
+            };
+            if Instant::now() >= deadline {
+                return Err(obstacle);
+            }
+            sleep(RETRY / 10).await;
+        }
     }
 }
 

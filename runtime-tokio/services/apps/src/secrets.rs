@@ -1,5 +1,8 @@
 //! A node's access to the [secrets in the registry](quorate_core::procedures::secrets).
 
+#[doc(hidden)]
+pub mod artifacts;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -17,6 +17,7 @@ pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     features.extend([deploy::FEATURE, image::FEATURE, stack::FEATURE].map(str::to_owned));
     features.extend([COMMANDS, quorate_core::apps::ingress::FEATURE].map(str::to_owned));
     features.extend([stack::plan::FEATURE, volumes::FILE_REPLIES].map(str::to_owned));
+    features.push(quorate_core::apps::artifact::ENCRYPTION.to_owned());
     features.push(quorate_core::apps::history::FEATURE.to_owned());
     features.push(quorate_core::apps::release::undo::FEATURE.to_owned());
     features.push(quorate_core::apps::sealed_env::FEATURE.to_owned());

@@ -1,13 +1,11 @@
 //! Has the nodes fetch an artifact before its definition is applied, and deletes those that are not needed.
 
 use quorate_app_host::instances::{Instances, Refusal};
-use quorate_core::apps::artifact::key_prefix;
+use quorate_app_host::secrets::artifacts::ArtifactStore;
 use quorate_core::apps::definition::Definition;
 pub(super) use quorate_core::apps::deploy::eligible_nodes;
 use quorate_core::apps::deploy::{FEATURE, Kind};
 use quorate_core::apps::words::Name;
-use quorate_core::procedures::artifacts::unneeded;
-use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -72,24 +70,8 @@ impl Apps<'_> {
     /// Deletes the artifacts, Compose projects and variables that an application no longer needs.
     pub(super) async fn prune_artifacts(&self, name: &Name) {
         self.prune_secrets(name).await;
-        let prefix = key_prefix(name);
-        let prune = async {
-            let keys = Keys { prefix: prefix.clone().into_bytes(), from: None, to: None };
-            let snapshot = self.hosted.node.snapshot().await?;
-            let stored = snapshot.page(&keys, None).await?;
-            let mut uploads = Vec::new();
-            for item in stored {
-                let heads = snapshot.heads(&item.key).await?;
-                let at_ms = heads.iter().map(|it| it.written.0).max().unwrap_or_default();
-                uploads.push((String::from_utf8_lossy(&item.key).into_owned(), at_ms));
-            }
-            let unneeded = unneeded(&self.registry, name, &uploads).await;
-            for key in unneeded.map_err(|error| self.failed(name.as_str(), &error))? {
-                self.hosted.node.delete(key.as_bytes()).await?;
-            }
-            Ok::<(), Failure>(())
-        };
-        if let Err(error) = prune.await {
+        if let Err(error) = ArtifactStore::new(&self.hosted.node).prune(&self.registry, name).await
+        {
             warn!(app = %name, %error, "cannot delete old artifacts; the next deploy tries again");
         }
     }

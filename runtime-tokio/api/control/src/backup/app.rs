@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
+use quorate_app_host::secrets::artifacts::Artifact;
 use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::{Contents, FileOwner, Origin, Part};
-use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::restore::may_be_outdated;
@@ -18,10 +18,11 @@ use quorate_core::procedures::ShortIds;
 use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
 use quorate_core::procedures::start::hold;
 use quorate_platform::fs::{self, Entry};
-use quorate_runtime_tokio::node::cluster::{ClusterError, Read};
+use quorate_runtime_tokio::node::cluster::{ClusterError, Item, Read};
 use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
+use super::secrets::recover_artifact;
 use super::snapshots;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
 use crate::app::secrets::missing_secret;
@@ -151,8 +152,8 @@ pub(super) async fn restore(
     let saved = SavedRegistry::read(source).await?;
     // A snapshot's registry has only the application.
     let is_snapshot = saved.as_ref().is_none_or(|it| it.level.is_none());
-    let saved = saved.and_then(|saved| saved.view.app(name).cloned());
-    let mut saved = saved.ok_or_else(|| not_found(format!("application `{name}`")))?;
+    let saved = saved.and_then(|it| Some((it.view.app(name)?.clone(), it.secrets)));
+    let (mut saved, secrets) = saved.ok_or_else(|| not_found(format!("application `{name}`")))?;
     let all =
         databases(source, &saved).ok_or_else(|| not_found(format!("database of `{name}`")))?;
     let (registry, mut todo) = (Registry::new(hosted.node.cluster()), Vec::new());
@@ -170,7 +171,7 @@ pub(super) async fn restore(
     // Unlike `app apply`, a restore does not wait for unreachable members: they may be why it is needed.
     saved.definition.check_readable(&view, &[]).map_err(|why| refused(why.to_string()))?;
     let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
-    todo.extend(check_artifact(hosted, &saved, is_serving).await?);
+    todo.extend(check_artifact(hosted, &saved, &secrets, is_serving).await?);
     todo.extend(missing_secrets(hosted, &saved, is_serving).await?);
     todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
     todo.extend(match &before {
@@ -256,13 +257,12 @@ async fn check_outdated(
 async fn check_artifact(
     hosted: &Hosted,
     saved: &App,
+    secrets: &[Item],
     is_serving: bool,
 ) -> Result<Option<String>, Failure> {
-    let Some(digest) = saved.definition.artifact_digest() else { return Ok(None) };
+    let Some(artifact) = Artifact::of(&saved.definition) else { return Ok(None) };
     let name = &saved.definition.name;
-    let key = format!("{}{digest}", key_prefix(name));
-    let snapshot = hosted.node.snapshot().await.map_err(node_failure)?;
-    if snapshot.get(key.as_bytes()).await.map_err(node_failure)?.is_some() {
+    if recover_artifact(hosted, &artifact, secrets).await? {
         return Ok(None);
     }
     let why = format!("the cluster no longer has the artifact that `{name}` had in this backup");

@@ -356,7 +356,7 @@ async fn registry(
     };
     let mut items: Vec<_> = snapshot.items().collect();
     report_gaps(&snapshot, &items, replies).await?;
-    let omitted = secrets::save(hosted, &mut items, is_encrypted);
+    let omitted = secrets::save(hosted, &mut items, is_encrypted).await;
     if omitted.is_unencrypted {
         note(
             replies,
@@ -367,6 +367,10 @@ async fn registry(
     for name in omitted.unreadable {
         let why = "this node cannot read it: back up on a node that `quorate secret list` names";
         missing(replies, format!("the secret {name}: {why}")).await?;
+    }
+    for app in omitted.artifacts {
+        let why = "no running node can decrypt it: start one that runs applications";
+        missing(replies, format!("an artifact of `{app}`: {why}")).await?;
     }
     start(replies, "the registry".into(), None).await?;
     let (mut view, mut out, mut keys) = (View::default(), Vec::new(), 0);

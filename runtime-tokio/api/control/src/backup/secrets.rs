@@ -1,14 +1,21 @@
 //! Secrets in a backup. A restore creates new nodes, which could not decrypt the registry's records. So an
-//! encrypted backup has the values, and any other has nothing.
+//! encrypted backup has the values. Any other has only the keys of artifacts, without which no program could
+//! be restored.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_app_host::secrets::artifacts::{Artifact, ArtifactStore, EncryptedCopy};
 use quorate_app_host::secrets::{Known, PREFIX, key};
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::secrets::SecretName;
+use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::host::{secret, wall};
-use quorate_runtime_tokio::node::cluster::Item;
-use quorate_secrets::Sealed;
+use quorate_runtime_tokio::node::cluster::{Item, Read};
+use quorate_secrets::{Sealed, Value};
 
 use super::support::refused;
+use crate::artifacts::{artifact_failure, open_key};
 use crate::hosted::Hosted;
 use crate::protocol::Failure;
 
@@ -23,10 +30,12 @@ pub(super) struct Omitted {
     pub(super) is_unencrypted: bool,
     /// The secrets that this node cannot decrypt. Certificates do not count, since they are ordered again.
     pub(super) unreadable: Vec<String>,
+    /// The applications that have an artifact whose key no running node provides.
+    pub(super) artifacts: BTreeSet<Name>,
 }
 
 /// Replaces the registry's records of secrets with what the backup has of them.
-pub(super) fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: bool) -> Omitted {
+pub(super) async fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: bool) -> Omitted {
     let mut omitted = Omitted::default();
     let records: Vec<Item> =
         items.extract_if(.., |item| item.key.starts_with(PREFIX.as_bytes())).collect();
@@ -34,12 +43,17 @@ pub(super) fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: bool) -
         let mut known = Known::default();
         known.take(&item.key, Some(&item.value));
         let Some((name, sealed)) = known.all().next() else { continue };
+        if let Some(copy) = EncryptedCopy::of_secret(name) {
+            match open_key(hosted, name, sealed).await {
+                Some(value) => items.push(saved(name, &value, item)),
+                None => _ = omitted.artifacts.insert(copy.artifact.app),
+            }
+            continue;
+        }
+
         omitted.is_unencrypted |= !is_encrypted;
         match is_encrypted.then(|| sealed.open(name, &hosted.node.identity())) {
-            Some(Some(value)) => {
-                let value = Bytes::copy_from_slice(value.expose());
-                items.push(Item { key: format!("{SAVED}{name}").into(), value, ..item });
-            }
+            Some(Some(value)) => items.push(saved(name, &value, item)),
             Some(None) if name.parse::<SecretName>().is_ok() => {
                 omitted.unreadable.push(name.to_owned());
             }
@@ -47,6 +61,49 @@ pub(super) fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: bool) -
         }
     }
     omitted
+}
+
+/// Returns a backup's record of a secret, with the revisions of `item`.
+fn saved(name: &str, value: &Value, item: Item) -> Item {
+    let value = Bytes::copy_from_slice(value.expose());
+    Item { key: format!("{SAVED}{name}").into(), value, ..item }
+}
+
+/// Returns a snapshot's record of the key of an application's artifact, with the revisions of `item`. The
+/// store, and so the artifact, may outlive the registry.
+pub(super) async fn save_artifact_key(
+    hosted: &Hosted,
+    definition: &Definition,
+    item: &Item,
+) -> Result<Option<Item>, Failure> {
+    let Some(artifact) = Artifact::of(definition) else { return Ok(None) };
+    let found = ArtifactStore::new(&hosted.node).find(&artifact, Read::Local).await;
+    let found = found.map_err(|error| artifact_failure(hosted, error))?;
+    let Some((name, sealed)) = found.and_then(|it| it.key) else { return Ok(None) };
+    let value = open_key(hosted, &name, &sealed).await;
+    Ok(value.map(|value| saved(&name, &value, item.clone())))
+}
+
+/// Returns whether the cluster has `artifact`. If only its key is lost, that is taken from the backup's `secrets`.
+pub(super) async fn recover_artifact(
+    hosted: &Hosted,
+    artifact: &Artifact,
+    secrets: &[Item],
+) -> Result<bool, Failure> {
+    let store = ArtifactStore::new(&hosted.node);
+    let failed = |error| artifact_failure(hosted, error);
+    if store.find(artifact, Read::Linearizable).await.map_err(failed)?.is_some() {
+        return Ok(true);
+    }
+
+    for item in secrets {
+        let copy = EncryptedCopy::of_secret(&String::from_utf8_lossy(&item.key[SAVED.len()..]));
+        let Some(copy) = copy.filter(|it| it.artifact == *artifact) else { continue };
+        if store.recover(&copy, &Value::from(item.value.to_vec())).await.map_err(failed)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Encrypts a saved value for this node, which shares it with the others as they join.

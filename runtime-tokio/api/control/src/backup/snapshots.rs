@@ -19,7 +19,7 @@ use super::increments::Chains;
 use super::records::add_item;
 use super::save::Saver;
 use super::support::{self, cluster_failure, refused, reply, send_bytes};
-use super::{increments, mounted};
+use super::{increments, mounted, secrets};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
@@ -216,8 +216,12 @@ async fn contents(
     let (revision, item) =
         cluster.get(Key::App(name.clone()).text(), Read::Linearizable).await.map_err(failed)?;
     let (item, app) = item.zip(view.app(name)).ok_or_else(|| missing(name))?;
+    let artifact_key = secrets::save_artifact_key(hosted, &app.definition, &item).await?;
     let mut out = Vec::new();
     add_item(&mut out, item);
+    if let Some(key) = artifact_key {
+        add_item(&mut out, key);
+    }
     send_bytes(replies, out.into()).await?;
     reply(replies, BackupAnswer::PartEnd { contents: Contents::Registry { revision }, keys: 0 })
         .await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::{Contents, Part};
 use quorate_bulk::page::Row;
-use quorate_core::apps::artifact::ARTIFACTS;
+use quorate_core::apps::artifact::{ARTIFACTS, ENCRYPTED_ARTIFACTS};
 use quorate_core::entry::Newcomers;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
@@ -188,6 +188,10 @@ async fn write_batches(target: &Hosted, changes: Vec<(Change, usize)>) -> Result
     Ok(())
 }
 
+fn is_artifact(key: &[u8]) -> bool {
+    [ARTIFACTS, ENCRYPTED_ARTIFACTS].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
 struct Filler<'a> {
     source: &'a Source<'a>,
     name: &'a str,
@@ -230,7 +234,7 @@ impl<'a> Filler<'a> {
                     let put = self.target.node.put(&key, &value).await;
                     put.map_err(|error| write_failure(self.target, error))?;
                 }
-                Value::Register(value) if tokens && key.starts_with(ARTIFACTS.as_bytes()) => {
+                Value::Register(value) if tokens && is_artifact(&key) => {
                     let Some(old) = Reference::read(&value) else { continue };
                     let Some(new) = self.upload(&old).await? else { continue };
                     let put = self.target.node.put(&key, new.text().as_bytes()).await;

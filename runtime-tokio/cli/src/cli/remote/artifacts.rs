@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use quorate_control::long::pieces_of;
-use quorate_control::protocol::{Blob, Failure, Reply, Request, ValueDoc};
+use quorate_control::protocol::{Blob, Failure, Reply, Request};
 use quorate_control::session::{Session, announce};
 use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::words::Name;
@@ -15,7 +15,7 @@ use super::delta::{self, HAS_IT, scratch_file};
 use super::link;
 use crate::cli::app_requests::definition_of;
 
-/// Stores the artifact `archive` of the application `name` at `key`, unless the store has it.
+/// Has the node encrypt and store the artifact `archive` of the application `name`, unless it has `key`.
 pub(in crate::cli) async fn store(
     data: &Path,
     name: &Name,
@@ -63,12 +63,10 @@ pub(super) async fn receive(
     session.put_long(Blob(key.into()), &mut pieces_of(archive)).await.map(drop)
 }
 
-/// Returns whether the whole blob could be read, since a deploy is how its only copy is repaired.
+/// Returns whether the whole artifact could be read, since a deploy is how its only copy is repaired.
 async fn read(session: &mut Session, key: &str, to: &mut (dyn Write + Send)) -> bool {
     let read = async {
-        let found = session.last_reply(Request::Get { key: Blob(key.into()) }).await.ok()??;
-        let Reply::Item(item) = found else { return None };
-        let ValueDoc::Register(reference) = item.value else { return None };
+        let reference = Blob(key.into());
         session.ask(Request::GetLong { reference, from: 0, to: None }).await.ok()?;
         while let Some(reply) = session.next().await.ok()? {
             if let Reply::Piece { piece, .. } = reply {

@@ -1,5 +1,7 @@
 //! Artifacts, secrets, release commands and `app exec`. `tests/e2e/web` has the ingress under load.
 
+mod encryption;
+
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
@@ -82,15 +84,14 @@ async fn the_usage_of_a_programs_children_is_seen_from_every_node() {
 }
 
 #[tokio::test]
-async fn an_artifact_warns_of_confidential_files_and_is_the_same_from_an_archive() {
+async fn an_artifact_leaves_out_ignored_files_and_is_the_same_from_an_archive() {
     let mut node = TestNode::new();
     node.start();
     node.run(&["cluster", "init"]).ok();
     let shop = Shop::new();
     let site = shop.home.path().join("site");
-    let key = format!("-----BEGIN {}-----\n{}\n", "PRIVATE KEY", "Ab3/".repeat(16));
     fs::create_dir_all(site.join("tls")).unwrap();
-    fs::write(site.join("tls/site"), key).unwrap();
+    fs::write(site.join("tls/site"), "key").unwrap();
     for (name, text) in [(".env.production", "A=1"), (".env.example", "A=")] {
         fs::write(site.join(name), text).unwrap();
     }
@@ -102,13 +103,10 @@ async fn an_artifact_warns_of_confidential_files_and_is_the_same_from_an_archive
         assert_eq!(done.code, 0, "{done:?}");
         done
     };
-    let warning = apply("site").err;
-    let named = [".env.production", "tls/site", ".env.example"].map(|it| warning.contains(it));
-    assert_eq!(named, [true, true, false], "{warning}");
+    assert!(!apply("site").err.contains("warning"));
 
     fs::write(site.join(".quorateignore"), ".env.*\n!.env.example\n/tls/\n").unwrap();
-    let done = apply("site");
-    assert!(done.out.contains("is changed") && !done.err.contains("warning"), "{done:?}");
+    assert!(apply("site").out.contains("is changed"));
     let mut tar = std::process::Command::new("tar");
     tar.args(["-czf", "../site.tgz", "."]).env("COPYFILE_DISABLE", "1").current_dir(&site);
     assert!(tar.status().unwrap().success());

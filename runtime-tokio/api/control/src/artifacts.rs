@@ -1,0 +1,73 @@
+//! Stores and reads artifacts for commands and backups.
+
+use quorate_app_host::registry::Registry;
+use quorate_app_host::secrets::SecretError;
+use quorate_app_host::secrets::artifacts::{Artifact, ArtifactError, ArtifactStore, Writer};
+use quorate_core::apps::artifact::ENCRYPTION;
+use quorate_runtime_tokio::node::cluster::Read;
+use quorate_secrets::{Sealed, Value};
+
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, Replies, send};
+use crate::protocol::{Failure, Reply};
+use crate::refusals;
+
+pub(crate) fn artifact_failure(hosted: &Hosted, error: ArtifactError) -> Failure {
+    match error {
+        ArtifactError::Store(error) => node_failure(*error),
+        ArtifactError::Key(SecretError::Registry(error)) => {
+            refusals::failure(hosted.node.id(), "the artifact", None, &error)
+        }
+        other => Failure::refused(other.to_string()),
+    }
+}
+
+/// Begins an upload, unless a node could not run the encrypted artifact.
+pub(crate) async fn upload(hosted: &Hosted, artifact: Artifact) -> Result<Writer, Failure> {
+    let failed = |error| artifact_failure(hosted, error);
+    let view = Registry::new(hosted.node.cluster()).view().await;
+    let older = view.map_err(|error| failed(error.into()))?.lacking(ENCRYPTION).next();
+    if let Some(node) = older {
+        return Err(Failure::refused(format!(
+            "`{}` was not changed, because a new `artifact` is encrypted, which needs this version on \
+             every node, but {} runs an older one: upgrade it, or remove it from the cluster",
+            artifact.app,
+            node.short()
+        )));
+    }
+    ArtifactStore::new(&hosted.node).upload(artifact).await.map_err(failed)
+}
+
+/// Sends the plain archive in pieces. It is authentic only if this succeeds.
+pub(crate) async fn read(
+    hosted: &Hosted,
+    artifact: &Artifact,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    let failed = |error| artifact_failure(hosted, error);
+    let found = ArtifactStore::new(&hosted.node).find(artifact, Read::Linearizable).await;
+    let stored = found.map_err(failed)?;
+    let stored = stored.ok_or_else(|| Failure::not_found("the store has no such artifact"))?;
+    let key = match &stored.key {
+        Some((name, sealed)) => {
+            let key = open_key(hosted, name, sealed).await;
+            Some(key.ok_or_else(|| Failure::refused("no running node can decrypt the artifact"))?)
+        }
+        None => None,
+    };
+
+    let mut reader = stored.read(key);
+    while let Some(piece) = reader.next().await.map_err(failed)? {
+        send(replies, Reply::piece(piece)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the value of the secret `name`, which is an artifact's key. A node that keeps no secrets borrows it.
+pub(crate) async fn open_key(hosted: &Hosted, name: &str, sealed: &Sealed) -> Option<Value> {
+    let own = sealed.open(name, &hosted.node.identity());
+    if own.is_some() {
+        return own;
+    }
+    hosted.instances.as_ref()?.borrow_artifact_key(name, sealed).await
+}
