@@ -15,10 +15,8 @@ use crate::cli::remote::artifacts;
 use archive::Format;
 
 mod archive;
-mod confidential;
 mod exclusions;
 
-pub(in crate::cli) use confidential::Findings;
 pub(in crate::cli) use exclusions::{Exclusions, IGNORE_FILE};
 
 /// A definition whose `artifact`, if it has one, is a digest.
@@ -102,20 +100,12 @@ fn pack_files(source: &Path, definition: &Definition) -> Result<(File, String), 
     let exclusions = Exclusions::read(source)?;
     check_data_paths(source, definition, &exclusions)?;
     let mut archive = tempfile::tempfile().map_err(|error| no_temporary_file(&error))?;
-    let mut findings = Findings::default();
-    let mut select = |path: &Path, inside: &Path, metadata: &Metadata| {
-        let is_included = !exclusions.matches(inside, metadata.is_dir());
-        if is_included && metadata.is_file() {
-            findings.examine(path, inside, metadata.len())?;
-        }
-        Ok(is_included)
+    let mut select = |_: &Path, inside: &Path, metadata: &Metadata| {
+        Ok(!exclusions.matches(inside, metadata.is_dir()))
     };
     let failed = |error: io::Error| Failure::usage(format!("`artifact`: {error}"));
     let digest = pack_selected(source, BufWriter::new(&archive), &mut select).map_err(failed)?;
     archive.rewind().map_err(failed)?;
-    for line in findings.warning() {
-        note(&line);
-    }
     Ok((archive, digest))
 }
 

@@ -9,8 +9,7 @@ use quorate_stack::shipment::{MANIFEST, Request};
 use quorate_stack::{Checkout, Draft, Earlier, Options};
 
 use super::failure;
-use crate::cli::app::artifact::{Exclusions, Findings, Packed};
-use crate::cli::output::note;
+use crate::cli::app::artifact::{Exclusions, Packed};
 
 /// Returns the definition with its artifact.
 pub(super) fn pack(
@@ -26,22 +25,15 @@ pub(super) fn pack(
         return Ok(Packed::without_artifact(draft.definition.clone()));
     }
 
-    let mut findings = Findings::default();
-    let mut select = |path: &Path, inside: &Path, metadata: &Metadata| {
-        let is_included = inside.to_str().is_some_and(|it| shipment.entries.contains(it));
-        if is_included && metadata.is_file() {
-            findings.examine(path, inside, metadata.len())?;
-        }
-        Ok(is_included)
+    let mut select = |_: &Path, inside: &Path, _: &Metadata| {
+        Ok(inside.to_str().is_some_and(|it| shipment.entries.contains(it)))
     };
-    let packed = Packed::with(draft.definition.clone(), |archive| {
+    Packed::with(draft.definition.clone(), |archive| {
         let manifest = tempfile::NamedTempFile::new()?;
         fs::write(&manifest, &shipment.manifest)?;
         let places = shipment.parts.iter().map(|(path, place)| (path.as_path(), place.as_ref()));
         let parts: Vec<(&Path, &Path)> =
             places.chain([(manifest.path(), MANIFEST.as_ref())]).collect();
         pack_parts(&parts, archive, &mut select)
-    })?;
-    findings.warning().iter().for_each(|line| note(line));
-    Ok(packed)
+    })
 }
