@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, earliest};
+use quorate_store::hash::Hash;
 
 use super::StepContext;
 use super::message::{Body, Command, Event, Message, MirrorNotification, Selection, Using};
@@ -32,6 +33,9 @@ pub(super) struct Client {
     sides: SortedMap<NodeId, Side>,
     /// The connected peers. A peer may connect before it is used as a mirror.
     linked: BTreeSet<NodeId>,
+    /// The mirrors that this node has left since it started. One may still be connected to the store
+    /// for a moment, and must not be inherited then.
+    left: BTreeSet<NodeId>,
     /// Restored statements of mirrors whose configuration has not been restored yet. The log
     /// retains only the last record of each kind, so a mirror's configuration may come after its
     /// statement.
@@ -56,6 +60,7 @@ impl Client {
                 let side = self.sides.entry(using.mirror);
                 let side = side.or_insert_with(|| Side::new(using.clone(), None));
                 side.using = using.clone();
+                side.is_inherited = false;
                 side.linked = self.linked.contains(&using.mirror);
                 self.early
                     .remove(&using.mirror)
@@ -148,20 +153,11 @@ impl Client {
                 }
                 self.request_now(step, mirror);
             }
-            Command::Leave(mirror) => {
-                let Some(side) = self.sides.get(&mirror) else { return };
-                let using = Using { leaving: true, ..side.using.clone() };
-                let hopeless = side.using.leaving || side.receipt.is_none();
-                if !side.linked && hopeless {
-                    // The mirror never had the store, or this is a repeated command. Stop waiting:
-                    // any lease will expire.
-                    return self.remove_mirror(step, mirror);
-                }
-                // The secondary stores go first, because the main store's confirmation ends the link.
-                self.secondary.leave(step, &mirror);
-                self.record(step, Body::Using(using));
-                self.request_now(step, mirror);
+            Command::Inherit { mirror, address, stores } => {
+                let using = Using { mirror, address, token: None, priority: 0, leaving: false };
+                self.inherit(step, using, stores);
             }
+            Command::Leave(mirror) => self.leave(step, mirror),
             Command::Own { founding, contacts, entries } => {
                 let before = self.own.replace(OwnStore { founding, contacts, entries });
 
@@ -212,6 +208,38 @@ impl Client {
         }
     }
 
+    fn leave(&mut self, step: &mut StepContext<'_>, mirror: NodeId) {
+        let Some(side) = self.sides.get(&mirror) else { return };
+        let using = Using { leaving: true, ..side.using.clone() };
+        let hopeless = side.using.leaving || side.receipt.is_none();
+        if !side.linked && hopeless {
+            // The mirror never had the store, or this is a repeated command. Stop waiting: any lease
+            // will expire.
+            return self.remove_mirror(step, mirror);
+        }
+
+        // The secondary stores go first, because the main store's confirmation ends the link.
+        self.secondary.leave(step, &mirror);
+        self.record(step, Body::Using(using));
+        self.request_now(step, mirror);
+    }
+
+    fn inherit(&mut self, step: &mut StepContext<'_>, using: Using, stores: BTreeSet<Hash>) {
+        let mirror = using.mirror;
+        if !self.uses(&mirror) && !self.left.contains(&mirror) && self.sides.len() < MAX_MIRRORS {
+            connect(step, &using);
+            let mut side = Side::new(using, None);
+            (side.is_inherited, side.linked) = (true, self.linked.contains(&mirror));
+            self.sides.insert(mirror, side);
+            self.request_now(step, mirror);
+        }
+
+        if self.sides.get(&mirror).is_some_and(|side| side.is_inherited) {
+            let selection = self.selections.entry(mirror).or_default();
+            selection.named.extend(stores.into_iter().map(|store| (store, None)));
+        }
+    }
+
     fn all_sides(&mut self) -> impl Iterator<Item = &mut Side> {
         self.sides.values_mut().chain(self.secondary.sides_mut().map(|(_, side)| side))
     }
@@ -219,6 +247,7 @@ impl Client {
     /// Stops using a mirror.
     fn remove_mirror(&mut self, step: &mut StepContext<'_>, mirror: NodeId) {
         self.record(step, Body::Unused(mirror));
+        self.left.insert(mirror);
         step.fx.emit(Event::Release(mirror));
     }
 

@@ -392,6 +392,7 @@ impl Command {
             | Command::Hashes { .. }
             | Command::BlobsMissing(_)
             | Command::Select { .. }
+            | Command::Inherit { .. }
             | Command::Secondary { .. } => true,
             Command::Found { .. }
             | Command::Surveyed

@@ -327,15 +327,27 @@ pub enum Command {
     /// expiry is checked only now, so the host repeats this.
     Shared(Vec<(NodeId, Admissions)>),
     /// Reports the owners that a store has removed, or whose key it has revoked. They can end their
-    /// lease, but not have the store deleted.
+    /// lease, but not have the store deleted. The remaining members may renew their leases.
     Excluded {
         /// The store.
         store: Hash,
         /// Those owners.
         owners: Vec<NodeId>,
+        /// The store's active members.
+        members: Vec<NodeId>,
     },
     /// Reports that a member has read entries or blobs of a mirrored store.
     Served(Hash),
+    /// Uses a mirror that a removed member has admitted, unless this node has chosen to use or leave
+    /// it. This is not persisted, so the host repeats it.
+    Inherit {
+        /// The mirror's node ID.
+        mirror: NodeId,
+        /// The mirror's address, as `host:port`.
+        address: String,
+        /// Secondary stores that it is to keep, in addition to those of earlier commands.
+        stores: BTreeSet<Hash>,
+    },
 }
 
 /// A request or notification for the host.

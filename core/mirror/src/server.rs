@@ -3,6 +3,7 @@
 
 mod eviction;
 mod sharing;
+mod succession;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -66,6 +67,17 @@ struct Request {
     token: Option<Signed>,
 }
 
+/// A receipt that is waiting for the host.
+#[derive(Clone, Copy, Debug)]
+struct PendingReceipt {
+    /// The node that has asked.
+    owner: NodeId,
+    /// The node in whose name the lease is.
+    holder: NodeId,
+    store: Hash,
+    serial: u64,
+}
+
 /// The mirror's side of the mirror protocol.
 #[derive(Clone, Debug)]
 pub(super) struct Server {
@@ -89,7 +101,7 @@ pub(super) struct Server {
     next_eviction: u64,
     next_ticket: u64,
     /// Receipts that are waiting for the host to describe the store, by request ID.
-    receipts: SortedMap<u64, (NodeId, Hash, u64)>,
+    receipts: SortedMap<u64, PendingReceipt>,
     /// Challenges that are waiting for the host to read entries, at most one per lease.
     proofs: SortedMap<(NodeId, Hash), (u64, u64)>,
     /// The size limit last sent to the host for each store.
@@ -98,6 +110,8 @@ pub(super) struct Server {
     blobs: SortedMap<Hash, u64>,
     /// The owners of each store that are no longer its members.
     excluded: SortedMap<Hash, Vec<NodeId>>,
+    /// The active members of each store that has been opened.
+    store_members: SortedMap<Hash, Vec<NodeId>>,
     next_clock_record: Option<Time>,
 }
 
@@ -120,6 +134,7 @@ impl Server {
             proofs: SortedMap::new(),
             limits: SortedMap::new(),
             excluded: SortedMap::new(),
+            store_members: SortedMap::new(),
             blobs: SortedMap::new(),
             next_clock_record: None,
         }
@@ -156,6 +171,7 @@ impl Server {
                 self.books.gone(store);
                 self.blobs.remove(store);
                 self.excluded.remove(store);
+                self.store_members.remove(store);
             }
             Body::Demand { store, level } if self.books.get(store).is_some() => {
                 self.books.demand.set(*store, *level, at_ms);
@@ -259,13 +275,23 @@ impl Server {
 
     fn on_ask(&mut self, step: &mut StepContext<'_>, owner: NodeId, request: Request) {
         let (serial, store) = (request.serial, request.founding.store());
-        if let Err(reason) = self.lease(step, owner, request) {
-            step.send(owner, Message::Refused { serial, reason });
-            // Resend pending notices: if one was lost, the owner may believe that its store is
-            // still mirrored.
-            self.resend_notices(step, owner);
-            return step.notify(MirrorNotification::Refused { store, owner, reason });
-        }
+        let leased = match self.lease(step, owner, request) {
+            Err(Refusal::NotTrusted) => {
+                self.remaining_owner(&owner, &store).ok_or(Refusal::NotTrusted)
+            }
+            leased => leased,
+        };
+        let holder = match leased {
+            Ok(holder) => holder,
+            Err(reason) => {
+                step.send(owner, Message::Refused { serial, reason });
+                // Resend pending notices: if one was lost, the owner may believe that its store is
+                // still mirrored.
+                self.resend_notices(step, owner);
+                return step.notify(MirrorNotification::Refused { store, owner, reason });
+            }
+        };
+
         if let Some(until) = self.linked.get_mut(&owner) {
             *until = None;
         }
@@ -274,20 +300,23 @@ impl Server {
             self.receipts.pop_first();
         }
         self.next_ticket += 1;
-        self.receipts.insert(self.next_ticket, (owner, store, serial));
+        self.receipts.insert(self.next_ticket, PendingReceipt { owner, holder, store, serial });
         step.fx.emit(Event::Describe { ticket: self.next_ticket, owner, store });
     }
 
-    /// Grants or renews the lease of `owner`.
+    /// Grants or renews the lease of `peer`, or else of its predecessor. Returns whose it is.
     fn lease(
         &mut self,
         step: &mut StepContext<'_>,
-        owner: NodeId,
+        peer: NodeId,
         request: Request,
-    ) -> Result<(), Refusal> {
+    ) -> Result<NodeId, Refusal> {
         let Request { founding, contacts, priority, token, .. } = request;
         let store = founding.store();
-        let granted = self.authorize(step, &owner, token.as_ref())?;
+        let (owner, granted) = match self.authorize(step, &peer, token.as_ref()) {
+            Ok(granted) => (peer, granted),
+            Err(reason) => self.admitted_predecessor(step, &peer).ok_or(reason)?,
+        };
         bug!(tokens_grant_the_usual => let granted = None);
         if !self.surveyed {
             return Err(Refusal::Starting);
@@ -309,6 +338,8 @@ impl Server {
         let until_ms = step.ms() + lease_ms;
         let before = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
         let is_renewal = before.is_some_and(|lease| !lease.ended);
+        // A successor does not know which priority the owner has chosen.
+        let priority = before.filter(|_| owner != peer).map_or(priority, |lease| lease.priority);
         let same = before.is_some_and(|lease| {
             let late = lease.until_ms + lease_ms / MIN_EXTENSION_DIVISOR >= until_ms;
             !lease.ended && lease.priority == priority && late
@@ -329,7 +360,7 @@ impl Server {
         }
         self.serve_store(step, &store, contacts);
         step.notify(MirrorNotification::Leased { store, owner, lease_ms });
-        Ok(())
+        Ok(owner)
     }
 
     /// Lowers the size limits of the other stores of `owner`, so that they leave part of its quota
@@ -393,8 +424,15 @@ impl Server {
 
     fn on_delete(&mut self, step: &mut StepContext<'_>, owner: NodeId, store: Hash) {
         self.end_lease(step, owner, store);
+        let predecessors = self.predecessors_at(&owner, &store);
+        for predecessor in &predecessors {
+            self.end_lease(step, *predecessor, store);
+        }
+
         let left = self.books.get(&store).filter(|mirrored| mirrored.leaving.is_none());
-        let mine = left.is_some_and(|mirrored| mirrored.leases.contains_key(&owner));
+        let mine = left.is_some_and(|mirrored| {
+            mirrored.leases.contains_key(&owner) || !predecessors.is_empty()
+        });
         let wanted = left.is_some_and(super::books::MirroredStore::is_leased);
         bug!(one_owner_deletes_for_all => {
             let others: Vec<NodeId> =
@@ -437,7 +475,7 @@ impl Server {
         positions: Vec<EntryPosition>,
     ) {
         let leases = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&from));
-        if leases.is_none_or(|lease| lease.ended) {
+        if leases.is_none_or(|lease| lease.ended) && !self.is_successor(&from, &store) {
             // The owner is unaware that its lease has ended, so a notice was lost. Resend it.
             return self.resend_notices(step, from);
         }
@@ -503,9 +541,7 @@ impl Server {
                 self.members.clear();
                 self.members.extend(members);
             }
-            Command::Excluded { store, owners } if self.books.get(&store).is_some() => {
-                self.excluded.insert(store, owners);
-            }
+            Command::Excluded { store, owners, members } => self.on_members(store, owners, members),
             Command::Tokens(tokens) => self.tokens = tokens,
             Command::TakeOver(grants) if step.ledger.next() == 0 => {
                 self.take_over(step, grants.0, grants.1);
@@ -581,9 +617,10 @@ impl Server {
         mut tips: Vec<Link>,
         entries: u64,
     ) {
-        let Some((owner, store, serial)) = self.receipts.remove(&ticket) else { return };
+        let Some(pending) = self.receipts.remove(&ticket) else { return };
+        let PendingReceipt { owner, holder, store, serial } = pending;
         let Some(mirrored) = self.books.get(&store) else { return };
-        let Some(lease) = mirrored.leases.get(&owner).filter(|lease| !lease.ended) else { return };
+        let Some(lease) = mirrored.leases.get(&holder).filter(|lease| !lease.ended) else { return };
         tips.truncate(MAX_TIPS);
         let receipt = Receipt {
             mirror: step.cx.me,

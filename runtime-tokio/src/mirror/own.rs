@@ -1,6 +1,8 @@
 //! The owner's side of mirroring: reports this node's own stores to the control plane, and executes
 //! the control plane's requests on them.
 
+mod succession;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

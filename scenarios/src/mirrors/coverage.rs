@@ -78,6 +78,7 @@ marks! {
         Command::Shared(_) => "asked: shared",
         Command::Excluded { .. } => "asked: excluded",
         Command::Served(_) => "asked: served",
+        Command::Inherit { .. } => "asked: inherit",
     }
     /// Returns the coverage mark of a received message.
     heard(Message) in HEARD {

@@ -48,6 +48,10 @@ pub struct Side {
     pub using: Using,
     /// Whether the mirror is connected.
     pub linked: bool,
+    /// Whether this node uses the mirror only because the member that admitted it was removed.
+    pub is_inherited: bool,
+    /// Whether a request has failed in the last third of the lease, and none has succeeded since.
+    pub is_lapsing: bool,
     /// The mirror's latest receipt.
     pub receipt: Option<Receipt>,
     /// The mirror's eviction notice, if one arrived after the latest receipt.
@@ -97,6 +101,8 @@ impl Side {
             using,
             secondary,
             linked: false,
+            is_inherited: false,
+            is_lapsing: false,
             receipt: None,
             lost: None,
             until: None,
@@ -155,9 +161,19 @@ impl Side {
         self.linked && self.refusal.is_none() && is_stuck
     }
 
+    /// Returns whether less than a third of the lease is left. After a restart, only the wall clock
+    /// can tell.
+    fn is_in_last_third(&self, step: &StepContext<'_>) -> bool {
+        let Some(Receipt { at, lease_ms, .. }) = self.receipt else { return false };
+        match self.until {
+            Some(until) => until <= step.cx.now.after_ms(lease_ms / 3),
+            None => at.0.saturating_add(lease_ms - lease_ms / 3) <= step.cx.wall.0,
+        }
+    }
+
     /// Schedules a retry of a failed request, with exponential backoff and jitter.
     fn schedule_retry(&mut self, step: &StepContext<'_>) {
-        self.in_flight = None;
+        (self.in_flight, self.is_lapsing) = (None, self.is_in_last_third(step));
         let most = (BACKOFF_MS << self.failures.min(12)).min(MAX_BACKOFF_MS);
         let chance = step.cx.random("mirror pause").next_u64();
         self.failures = self.failures.saturating_add(1);
@@ -185,7 +201,7 @@ impl Side {
             // The lease had expired, so the mirror may have evicted the store and started over.
             self.clear_lease();
         }
-        (self.in_flight, self.refusal) = (None, None);
+        (self.in_flight, self.refusal, self.is_lapsing) = (None, None, false);
         // Count the lease from the request, which was sent before the receipt was issued.
         self.until = Some(asked_at.after_ms(receipt.lease_ms));
         let third = receipt.lease_ms / 3;
@@ -203,7 +219,7 @@ impl Side {
         self.next_request_at = Some(step.cx.now.after_ms(pause.min(third).max(BACKOFF_MS)));
         self.audit_at.get_or_insert_with(|| next_audit(step));
         (self.receipt, self.lost) = (Some(receipt.clone()), None);
-        if self.secondary.is_none() {
+        if self.secondary.is_none() && !self.is_inherited {
             step.persist(Body::Receipt(signed.clone()));
         }
         step.notify(MirrorNotification::Held(receipt.clone()));

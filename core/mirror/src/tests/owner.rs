@@ -84,6 +84,45 @@ fn a_mirror_is_asked_at_a_third_of_its_lease_and_sooner_while_it_is_behind() {
 }
 
 #[test]
+fn a_lease_is_lapsing_once_requests_fail_in_its_last_third() {
+    let mut owner = Owner::new();
+    let is_lapsing = |owner: &Owner| owner.machine.sides().any(|side| side.is_lapsing);
+    owner.renew();
+    let receipt = owner.answer(10, 30_000_000);
+    owner.receive(&mirror_identity(), Statement::Receipt(receipt));
+    while !is_lapsing(&owner) {
+        assert!(owner.now < Time::ZERO.after_ms(30_000_000), "the lease has lapsed unnoticed");
+        owner.advance_to_next_request();
+    }
+    assert!(owner.now >= Time::ZERO.after_ms(20_000_000));
+
+    let receipt = owner.answer(10, 30_000_000);
+    owner.receive(&mirror_identity(), Statement::Receipt(receipt));
+    assert!(!is_lapsing(&owner));
+}
+
+#[test]
+fn a_mirror_is_inherited_unless_this_node_has_chosen_or_left_it() {
+    let mut owner = Owner::new();
+    let (store, other) = (founding(1).store(), NodeId([9; 32]));
+    let inherit = |owner: &mut Owner, mirror: NodeId| {
+        let (address, stores) = ("mirror:4470".into(), BTreeSet::from([store]));
+        owner.step(Input::Command(Command::Inherit { mirror, address, stores }));
+        owner.machine.selection(&mirror).contains(&store)
+    };
+    assert!(!inherit(&mut owner, mirror_identity().id()));
+
+    assert!(inherit(&mut owner, other));
+    owner.sent.clear();
+    owner.step(Input::Link { peer: other, up: true });
+    assert!(owner.request_serial().is_some());
+
+    owner.step(Input::Command(Command::Leave(other)));
+    owner.step(Input::Message { from: other, message: Message::Deleted(founding(0).store()) });
+    assert!(!inherit(&mut owner, other));
+}
+
+#[test]
 fn a_request_that_is_lost_on_a_new_connection_is_repeated_soon() {
     let mut owner = Owner::new();
     owner.renew();

@@ -175,10 +175,54 @@ fn a_removed_member_ends_its_lease_but_cannot_delete_the_store() {
     let mut mirror = MirrorFixture::new();
     let store = founding(1).store();
     mirror.request_lease(owner(1), 1, None);
-    mirror.command(Command::Excluded { store, owners: [owner(1)].into() });
+    mirror.command(Command::Excluded { store, owners: [owner(1)].into(), members: Vec::new() });
     mirror.receive(owner(1), Message::Delete(store));
     assert!(!mirror.is_leased(1, 1));
     assert!(!mirror.events.contains(&Event::Shelve(store)));
+}
+
+/// Returns a mirror with store 1, whose members 4 and 5 have removed its owner 1.
+fn with_removed_owner() -> MirrorFixture {
+    let mut mirror = MirrorFixture::new();
+    let (store, members) = (founding(1).store(), vec![owner(4), owner(5)]);
+    mirror.request_lease(owner(1), 1, None);
+    mirror.command(Command::Excluded { store, owners: Vec::new(), members: members.clone() });
+    assert_eq!(mirror.request_lease(owner(4), 1, None), Some(Refusal::NotTrusted));
+    mirror.command(Command::Excluded { store, owners: vec![owner(1)], members });
+    mirror
+}
+
+#[test]
+fn any_remaining_member_renews_the_leases_of_a_removed_owner_within_its_quota() {
+    let mut mirror = with_removed_owner();
+    for member in [4, 5, 4] {
+        mirror.advance(LEASE_MS - 1);
+        assert!(mirror.is_leased(1, 1));
+        assert_eq!(mirror.request_lease(owner(member), 1, None), None);
+    }
+    assert_eq!(mirror.request_lease(owner(5), 2, None), None);
+    assert!(mirror.is_leased(1, 2), "a new store is charged to the same owner");
+    assert_eq!(mirror.machine.books().unwrap().reserved_bytes(), TERMS.owner_quota_bytes);
+    assert_eq!(mirror.request_lease(owner(6), 1, None), Some(Refusal::NotTrusted));
+
+    // The removed owner cannot end the hosting, but the operator can.
+    mirror.receive(owner(1), Message::Delete(founding(1).store()));
+    assert_eq!(mirror.request_lease(owner(4), 1, None), None);
+    assert!(mirror.is_leased(1, 1));
+    mirror.command(Command::Trust { node: owner(1), trust: None });
+    assert_eq!(mirror.request_lease(owner(4), 1, None), Some(Refusal::NotTrusted));
+}
+
+#[test]
+fn a_remaining_member_deletes_only_a_store_that_it_is_a_member_of() {
+    let mut mirror = with_removed_owner();
+    mirror.request_lease(owner(1), 2, None);
+    mirror.receive(owner(4), Message::Delete(founding(2).store()));
+    assert!(mirror.is_leased(1, 2));
+
+    mirror.receive(owner(4), Message::Delete(founding(1).store()));
+    assert!(mirror.events.contains(&Event::Shelve(founding(1).store())));
+    assert_eq!(mirror.request_lease(owner(5), 1, None), Some(Refusal::NotTrusted));
 }
 
 #[test]

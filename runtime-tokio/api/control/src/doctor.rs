@@ -112,6 +112,7 @@ async fn run_checks(
     if let Some(of_mirrors) = &hosted.mirror {
         let used = mirror::in_use(hosted, of_mirrors).await?;
         checks.extend((!used.is_empty()).then(|| mirrors_check(&used)));
+        checks.extend(mirror::stores::lapsing(of_mirrors).await?);
         checks.extend(mirror::stores::stalled(of_mirrors, &used).await?);
         checks.extend(mirror::stores::examine(of_mirrors, &used));
         checks.extend(

@@ -426,6 +426,32 @@ async fn a_mirror_gets_every_store_and_no_plaintext_by_default() {
     assert_eq!(accounted_bytes(&mirror).len(), 2);
 }
 
+#[tokio::test]
+async fn a_remaining_member_renews_the_leases_of_a_removed_one() {
+    let (ada, mut ben, mut mirror) = (TestNode::up(), TestNode::up(), TestNode::new());
+    serve(&mut mirror, &[]);
+    ada.run(&["store", "seal"]).ok();
+    ada.admit(&ben);
+    ada.run(&["store", "create", "vault"]).ok();
+    until(&ben, &["--store", "vault", "put", "pin", "4711"], "").await;
+    let token = mirror.run(&["mirror", "token", &ben.id]).ok();
+    ben.run(&["mirror", "use", token.trim()]).ok();
+    until(&ada, &["sync", &mirror.id], "in sync").await;
+    until(&ada, &["--store", "vault", "sync", &mirror.id], "in sync").await;
+    ben.kill();
+
+    ada.run(&["remove", &ben.id]).ok();
+    until(&ada, &["mirror", "renew"], "vault").await;
+    ada.run(&["store", "create", "later"]).ok();
+    mirror.until("it has the new store too", |_| accounted_bytes(&mirror).len() == 3).await;
+
+    // Once the mirror no longer admits the removed member, the leases would lapse.
+    mirror.run(&["mirror", "token", &ben.id, "--revoke"]).ok();
+    ada.run(&["mirror", "renew"]).refused(4);
+    let doctor = ada.run(&["doctor"]);
+    assert!(doctor.code == 1 && doctor.out.contains("refuses the store"), "{doctor:?}");
+}
+
 async fn until_expelled(member: &TestNode, removed: &TestNode) {
     let is_gone = |it: &serde_json::Value| it["node"] == removed.id && it["state"] == "removed";
     until_done(member, &["--store", "vault", "status", "--json"], |done| {

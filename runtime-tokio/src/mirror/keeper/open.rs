@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_machine::NodeId;
 use quorate_node::{Command, Node as Machine};
 use quorate_store::hash::Hash;
+use quorate_store::membership::State;
 use quorate_store::store::Founding;
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -183,7 +184,8 @@ impl MirrorReconciler {
         Ok(())
     }
 
-    /// Passes a store's lease holders to its node, and reports the removed ones to the accounting.
+    /// Passes a store's lease holders to its node, and reports the removed ones and the remaining
+    /// members to the accounting.
     pub(super) async fn update_owners(&self, store: Hash, node: &Node) -> Result<(), NodeError> {
         let read = self.books.query(move |mirror, _| {
             let mirrored = mirror.books().and_then(|books| books.get(&store));
@@ -192,10 +194,14 @@ impl MirrorReconciler {
         });
         let (admitted, all) = read.await?;
         node.command(Command::Owners(admitted)).await?;
-        let excluded =
-            move |it: &Machine| all.into_iter().filter(|owner| it.excludes(owner)).collect();
-        let owners = node.query(excluded).await?;
-        Ok(self.books.command(quorate_mirror::Command::Excluded { store, owners }).await?)
+        let report = move |it: &Machine| {
+            let owners = all.into_iter().filter(|owner| it.excludes(owner)).collect();
+            let members = it.store().into_iter().flat_map(|store| store.membership().iter());
+            let active = members.filter(|(_, member)| member.state == State::Active);
+            let members = active.map(|(node, _)| *node).collect();
+            quorate_mirror::Command::Excluded { store, owners, members }
+        };
+        Ok(self.books.command(node.query(report).await?).await?)
     }
 
     /// Restores a store's log and inventory from the bucket, if there is one and the log is missing.

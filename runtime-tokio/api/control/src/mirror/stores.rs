@@ -50,10 +50,11 @@ pub(super) fn selection(
 }
 
 /// Returns the stores that the mirror `id` is to keep if `mirror use` names none: those that it keeps
-/// already, or all if it is new.
+/// already, or all if it is new or only inherited.
 pub(super) async fn default_selection(mirror: &Mirror, id: NodeId) -> Result<Selection, Failure> {
     let earlier = move |machine: &Machine| {
-        let is_used = machine.sides().any(|side| side.using.mirror == id && !side.using.leaving);
+        let mut chosen = machine.sides().filter(|side| !side.is_inherited);
+        let is_used = chosen.any(|side| side.using.mirror == id && !side.using.leaving);
         is_used.then(|| machine.selection(&id))
     };
     let all = Selection { all: true, named: BTreeMap::new() };
@@ -216,6 +217,22 @@ pub fn describe_bucket(bucket: &BucketDoc) -> String {
              and run `quorate mirror audit`, and then restart this mirror"
         ),
     }
+}
+
+/// Fails if a lease on any store is about to lapse.
+pub(crate) async fn lapsing(mirror: &Mirror) -> Result<Option<CheckDoc>, Failure> {
+    let read = |machine: &Machine| {
+        let mut all = machine.sides().chain(machine.secondary_sides().map(|(_, side)| side));
+        all.find(|side| side.is_lapsing && !side.using.leaving).map(|side| side.using.mirror)
+    };
+    Ok(mirror.look(read).await?.map(|id| {
+        let finding = format!(
+            "a lease at {} has lapsed or is about to, so that mirror may drop the store: `quorate \
+             mirror renew` shows why it is not renewed",
+            id.short()
+        );
+        CheckDoc::fail("mirrors", finding)
+    }))
 }
 
 /// Warns of the mirrors that are connected, but store nothing. A full one is reported otherwise.
