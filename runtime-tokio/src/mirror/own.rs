@@ -244,8 +244,15 @@ impl Owner {
     async fn report(&self, secondary: &mut Secondary, choices: &Choices) -> Result<bool, Stopped> {
         let (node, store) = (&secondary.node, secondary.founding.store());
         let (mut mirrors, mut is_done) = (BTreeSet::new(), true);
-        for (mirror, (address, _)) in choices.iter().filter(|(_, it)| it.1.contains(&store)) {
+        for (mirror, (address, chosen)) in choices.iter().filter(|(_, it)| it.1.contains(&store)) {
             if !secondary.mirrors.contains(mirror) {
+                match self.main.withholds(node, *mirror, chosen).await {
+                    Ok(false) => {}
+                    // The store's next change, or another choice, repeats this check.
+                    Ok(true) => continue,
+                    Err(_) => return Ok(false),
+                }
+
                 let replica = Contact {
                     node: *mirror,
                     address: format!("{address}/{}", endpoint_of(&store)),

@@ -97,7 +97,10 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Import { .. } | Request::ImportPage { .. } => {
             import::answer(hosted, request, replies).await
         }
-        Request::Invite { node: invited, mirror } => {
+        Request::Invite { node: invited, mirror, plaintext } => {
+            if mirror && !plaintext {
+                mirror::stores::check_store(None, &hosted.node).await?;
+            }
             send(replies, invite(hosted, &invited, mirror).await?).await
         }
         Request::Join { ticket } => send(replies, join(hosted, &ticket).await?).await,

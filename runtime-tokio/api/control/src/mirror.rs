@@ -397,9 +397,11 @@ async fn start_using(
     let saved = mirror.look(saved).await?;
     bug!(mirror_token_is_dropped => let saved = None);
     let token = token.or(saved);
-    let selection = selection.unwrap_or(stores::default_selection(mirror, id).await?);
+    let mut selection = selection.unwrap_or(stores::default_selection(mirror, id).await?);
     let is_recovering = recovery::rejoin(hosted, id, &address).await?;
-    if !(allows_plaintext || is_recovering) {
+    if allows_plaintext {
+        stores::allow_plaintext(hosted, &mut selection);
+    } else if !is_recovering {
         stores::check_encrypted(hosted, &selection).await?;
     }
     let query = move |machine: &Machine| {

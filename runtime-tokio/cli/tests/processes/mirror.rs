@@ -76,7 +76,7 @@ async fn a_new_member_syncs_from_the_mirror_while_all_members_are_down() {
     ada.until("the mirror is there, to be named in a ticket", has_all).await;
     let ticket = ada.run(&["invite", &cai.id]).ok();
     let digest = ada.until("the mirror has all", has_all).await["digest"].clone();
-    let for_mirrors = ada.run(&["invite", "--mirror", &mirror.id]).ok();
+    let for_mirrors = ada.run(&["invite", "--mirror", &mirror.id, "--plaintext"]).ok();
     let audited = ada.run(&["mirror", "audit"]).ok();
     assert!(audited.contains("last audit: passed"), "{audited}");
     assert_eq!((ada.terminate(), ben.terminate()), (0, 0));
@@ -408,6 +408,8 @@ async fn a_mirror_gets_every_store_and_no_plaintext_by_default() {
         mirror.run(&["mirror", "trust", &owner.id]).ok();
         let refused = owner.run(&["mirror", "use", &at]).refused(4);
         assert!(refused.contains("`main` is not encrypted"), "{refused}");
+        let refused = owner.run(&["invite", "--mirror", &mirror.id]).refused(4);
+        assert!(refused.contains("is not encrypted"), "{refused}");
     }
 
     // Encrypting a store does not hide its earlier writes.

@@ -77,22 +77,41 @@ pub(super) async fn check_encrypted(hosted: &Hosted, selection: &Selection) -> R
     }
 
     for (name, node) in stores {
-        if !node.has_plaintext().await? {
-            continue;
-        }
-        let message = match node.sealing().await? {
-            Some(_) => format!(
-                "the store `{name}` has writes from before it was encrypted, which the mirror could \
-                 read: allow that with `--plaintext`, or move the data to a new, encrypted store"
-            ),
-            None => format!(
-                "the store `{name}` is not encrypted, so the mirror could read it: run `quorate \
-                 --store {name} store seal` first, or allow that with `--plaintext`"
-            ),
-        };
-        return Err(Failure::refused(message));
+        check_store(Some(&name), &node).await?;
     }
     Ok(())
+}
+
+/// Fails if a mirror could read anything in the store of `node`. It has no `name` if the command
+/// addresses it.
+pub(crate) async fn check_store(name: Option<&str>, node: &Node) -> Result<(), Failure> {
+    if !node.has_plaintext().await? {
+        return Ok(());
+    }
+
+    let store = name.map_or_else(|| "the store".to_owned(), |name| format!("the store `{name}`"));
+    let option = name.map_or_default(|name| format!("quorate --store {name} "));
+    let message = match node.sealing().await? {
+        Some(_) => format!(
+            "{store} has writes from before it was encrypted, which the mirror could read: allow \
+             that with `--plaintext`, or move the data to a new, encrypted store"
+        ),
+        None => format!(
+            "{store} is not encrypted, so the mirror could read it: run `{option}store seal` first, \
+             or allow that with `--plaintext`"
+        ),
+    };
+    Err(Failure::refused(message))
+}
+
+/// Names each existing store that `selection` includes. That records the consent to its plaintext.
+pub(super) fn allow_plaintext(hosted: &Hosted, selection: &mut Selection) {
+    for kept in hosted.stores.as_ref().map_or_default(Stores::kept) {
+        let store = kept.declared.founding.store();
+        if selection.contains(&store) {
+            selection.named.entry(store).or_default();
+        }
+    }
 }
 
 /// Returns the IDs of the open stores that `selection` includes.
@@ -161,12 +180,26 @@ pub(super) async fn annotate(
         let refused = side.and_then(|side| side.refusal).map(|why| format!("refused: {why}"));
         let lost =
             side.and_then(|side| side.lost).map(|notice| format!("evicted: {}", notice.reason));
+        let is_withheld = match (&kept.opened, side) {
+            (Ok(opened), None) => {
+                // A replica that is still empty does not know whether its store is encrypted.
+                opened.node.quick_status().await?.node.held > 0
+                    && hosted.node.withholds(&opened.node, id, &selection).await?
+            }
+            _ => false,
+        };
+        let withheld = is_withheld.then(|| {
+            "withheld, because it has plaintext: repeat `quorate mirror use` with `--plaintext`, or \
+             with `--stores` to leave it out"
+                .to_owned()
+        });
         doc.stores.push(MirroredStoreDoc {
             name,
             store: store.to_string(),
             entries: side.and_then(|side| Some(side.receipt.as_ref()?.entries)),
             problem: refused
                 .or(lost)
+                .or(withheld)
                 .or_else(|| is_full.then(|| "full: entries are missing".to_owned())),
             audit: side
                 .and_then(|side| side.verdict)

@@ -69,6 +69,9 @@ struct Invitation {
     /// Whether it may only replicate.
     #[serde(default)]
     mirror: bool,
+    /// Whether a mirror may get data that is not encrypted.
+    #[serde(default)]
+    plaintext: bool,
 }
 
 /// An access token.
@@ -178,8 +181,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/v1/invitations", "invite", Owner)
         .summary("Admit a node, and return its ticket")
         .sends(|it| {
-            let Invitation { node, mirror } = it.body()?;
-            Ok(Request::Invite { node, mirror })
+            let Invitation { node, mirror, plaintext } = it.body()?;
+            Ok(Request::Invite { node, mirror, plaintext })
         })
         .accepts(of::<Invitation>)
         .returns(|it| it.variant::<Reply>("ticket"))

@@ -220,7 +220,7 @@ async fn a_mirror_is_ready_although_it_takes_no_writes() {
     let (ada, mut mirror) = (TestNode::up(), TestNode::new());
     ada.run(&["store", "create", "orders"]).ok();
     mirror.start_with(&HTTP);
-    let ticket = ada.run(&["invite", "--mirror", &mirror.id]).ok();
+    let ticket = ada.run(&["invite", "--mirror", &mirror.id, "--plaintext"]).ok();
     mirror.run(&["join", ticket.trim()]).ok();
     mirror.until("it is a mirror", |status| status["standing"] == "mirror").await;
     assert_eq!(readiness(&mirror, "").0, 200);
