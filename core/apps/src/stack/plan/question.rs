@@ -82,6 +82,8 @@ pub enum Topic {
     Dropped,
     /// A definition replicates these paths again, whose replicas may be outdated.
     Resumed,
+    /// The program has written into the artifact that a definition replaces. The detail has a file.
+    InArtifact,
 }
 
 /// An option of `quorate deploy` that answers a question.
@@ -193,6 +195,9 @@ impl Question {
             }
             Topic::LeftBehind | Topic::Displaced | Topic::Dropped => {
                 vec![all(Without, "continues without that data, and deletes nothing")]
+            }
+            Topic::InArtifact => {
+                vec![all(Without, "continues without such files, which that node quarantines")]
             }
             Topic::Upgrade => vec![with(Pull, &[], "upgrades it")],
             Topic::Public => vec![all(Publish, "opens it")],
@@ -316,6 +321,11 @@ impl fmt::Display for Question {
             Topic::MissingFile => format!("an earlier deploy delivered {all}, which is missing from this directory"),
             Topic::Dropped => format!(
                 "the application has data in {all}, which this definition no longer has under the same path and name"
+            ),
+            Topic::InArtifact => format!(
+                "the program has written `{}` into its artifact, and the new version would not find it. To keep \
+                 it, copy it first, and list its path in `files`, `database` or `volume`",
+                detail.escape_debug()
             ),
             Topic::Resumed => format!(
                 "the replicas have data for {all} from an earlier version, which may take the place of what was \
