@@ -23,9 +23,6 @@ pub mod limits;
 mod not_run;
 #[cfg(unix)]
 pub mod own_files;
-#[cfg(unix)]
-#[doc(hidden)]
-pub mod peer;
 #[doc(hidden)]
 pub mod pem;
 #[cfg(unix)]
@@ -78,7 +75,7 @@ mod tests {
     use std::sync::{Mutex, MutexGuard, PoisonError};
 
     /// Keeps other tests from starting a process. Until a child executes its program, it holds a
-    /// copy of every socket, so a socket that another test has closed would stay open.
+    /// copy of every descriptor, so a pipe that another test has closed would stay open.
     pub(crate) fn exclude_children() -> MutexGuard<'static, ()> {
         static CHILDREN: Mutex<()> = Mutex::new(());
         CHILDREN.lock().unwrap_or_else(PoisonError::into_inner)

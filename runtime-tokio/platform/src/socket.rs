@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, symlink};
-use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
+use std::os::unix::net::SocketAddr as UnixAddr;
 use std::path::{Path, PathBuf};
 
 use crate::is_portable;
@@ -96,20 +96,6 @@ pub fn abstract_address(name: &[u8]) -> io::Result<UnixAddr> {
     }
     let text = format!("the abstract socket @{} needs Linux", name.escape_ascii());
     Err(io::Error::new(io::ErrorKind::Unsupported, text))
-}
-
-/// Opens a non-blocking socket for `sock_diag(7)` queries, if the system has them.
-#[must_use]
-pub fn sock_diag() -> Option<UnixDatagram> {
-    #[cfg(target_os = "linux")]
-    if !is_portable() {
-        use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-        let (family, kind) = (AddressFamily::Netlink, SockType::Datagram);
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        // `UnixDatagram` can send and receive on any datagram socket, including netlink.
-        return socket(family, kind, flags, SockProtocol::NetlinkSockDiag).ok().map(Into::into);
-    }
-    None
 }
 
 #[cfg(test)]

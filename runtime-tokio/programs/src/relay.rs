@@ -1,9 +1,8 @@
 //! Connections that the node opens on behalf of others: the clients of the ingress, calls, tunnels from other
 //! zones, and health checks.
 //!
-//! Their target comes from a definition or a service's registration, and may be one of the listeners that
-//! trust local clients. So each is [marked](quorate_platform::peer::mark_relayed). Programs trust local clients
-//! too, and see no mark, so a client's connection to a loopback address comes from the machine's own address.
+//! Many programs trust local clients, so a client's connection to a loopback address comes from the machine's own
+//! address.
 
 #[cfg(not(madsim))]
 pub mod published;
@@ -20,11 +19,11 @@ pub(crate) use self::source::own_address;
 #[cfg(madsim)]
 pub use self::source::published;
 
-/// Opens a connection for a client, which neither a node nor a program takes for a local one.
+/// Opens a connection for a client, which a program does not take for a local one.
 ///
 /// # Errors
 ///
-/// Fails if the connection cannot be opened or marked.
+/// Fails if the connection cannot be opened.
 pub async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let mut first = None;
     for to in lookup_host(address).await? {
@@ -36,18 +35,14 @@ pub async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
     Err(first.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
 }
 
-/// Opens a marked connection from an address of this machine, or from the one that the kernel chooses.
+/// Opens a connection from an address of this machine, or from the one that the kernel chooses.
 ///
 /// # Errors
 ///
-/// Fails if the connection cannot be opened or marked.
+/// Fails if the connection cannot be opened.
 pub async fn connect_as(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
-    let stream = match from {
-        Some(from) => connect_from(from, to).await?,
-        None => TcpStream::connect(to).await?,
-    };
-    // Simulated sockets are not the kernel's.
-    #[cfg(not(madsim))]
-    quorate_platform::peer::mark_relayed(&stream, stream.local_addr()?, stream.peer_addr()?)?;
-    Ok(stream)
+    match from {
+        Some(from) => connect_from(from, to).await,
+        None => TcpStream::connect(to).await,
+    }
 }

@@ -296,9 +296,6 @@ impl Plan {
             mirror: None,
             slow_elections: false,
         };
-        // Simulated processes share one Unix user, so the etcd listener would treat every client
-        // as the confined program, and refuse it.
-        features.etcd &= !features.confined;
         let has_witness = shop && remote && dice.percent(25);
         let drill =
             Some(if has_witness { Drill::Witness } else { draw_drill(&mut dice, features) });

@@ -26,11 +26,11 @@ def port_of(address: str) -> str:
 
 
 class Relays(Case):
-    def relay(self, *flags: object, **env: str) -> Node:
+    def relay(self, *flags: object) -> Node:
         self.ingress = free_address()
         ingress = ["--ingress-http", self.ingress, "--ingress-https", "off"]
         ingress += ["--acme-directory", f"https://{free_address()}"]
-        node = self.node("relay", "--apps", *ingress, *flags, env=ENVIRONMENT | env)
+        node = self.node("relay", "--apps", *ingress, *flags, env=ENVIRONMENT)
         node.run("cluster", "init")
         return node
 
@@ -55,19 +55,15 @@ class Relays(Case):
             token = target.json("token", "create", "remote", "--admin")["token"]
             self.assertEqual(ask(at, "GET", "/v1/apps", Authorization=f"Bearer {token}")[0], 200)
 
-    def check_etcd(self, **env: str) -> None:
+    def test_no_etcd_client_is_trusted_for_its_address(self) -> None:
         etcd, put = free_address(), json.dumps({"key": "YQ==", "value": "Yg=="})
-        node = self.relay("--etcd", etcd, **env)
+        node = self.relay("--etcd", etcd)
         (at,) = self.forward(node, [etcd])
-        self.assertEqual(ask(at, "POST", "/v3/kv/put", put)[0], 403)
+        for address in (at, etcd):
+            self.assertIn(b"quorate token create", ask(address, "POST", "/v3/kv/put", put)[1])
         self.assertFalse(node.succeeds("reg", "get", "a"))
-        self.assertEqual(ask(etcd, "POST", "/v3/kv/put", put)[0], 200)
-
-    def test_a_forwarded_client_cannot_use_a_local_etcd_listener(self) -> None:
-        self.check_etcd()
-
-    def test_the_portable_variant_knows_its_own_connections(self) -> None:
-        self.check_etcd(QUORATE_PORTABLE="1")
+        token = node.text("token", "create", "remote")
+        self.assertEqual(ask(at, "POST", "/v3/kv/put", put, Authorization=token)[0], 200)
 
     def test_a_call_lends_no_rights(self) -> None:
         etcd = free_address()
@@ -76,11 +72,11 @@ class Relays(Case):
         self.await_ready(node)
         put = json.dumps({"key": "YQ==", "value": "Yg=="})
         path = "/v1/call/store/v3/kv/put"
-        until("the call is refused", lambda: b"must log in" in ask(node.http, "POST", path, put, **node.headers)[1])
+        until("the call is refused", lambda: b"log in as" in ask(node.http, "POST", path, put, **node.headers)[1])
         self.assertFalse(node.succeeds("reg", "get", "a"))
 
-    def test_a_forwarded_client_is_no_trusted_proxy(self) -> None:
-        node = self.relay("--ingress-proxy", "0.0.0.0/0")
+    def test_a_forwarded_client_is_no_local_proxy(self) -> None:
+        node = self.relay("--ingress-proxy", "127.0.0.1")
         port = free_port()
         echo = (
             "from wsgiref.simple_server import make_server\n"

@@ -276,10 +276,11 @@ class Shutdown(Case):
 
 class Access(Case):
     def test_tokens(self):
-        (node,) = self.servers.cluster(flags=["--etcd-auth", "token"])
+        (node,) = self.servers.cluster(is_open=False)
         created = node.run("token", "create", "app", "--prefix", "app/")
         secret = next(word for word in created.split() if word.startswith("qrt_"))
         self.refused(3, "user name is empty", node.gateway().put, "app/key")
+        self.refused(3, "quorate token create", node.gateway().put, "app/key")
         self.refused(3, "authentication failed", node.gateway().call, "auth/authenticate", name="app", password="no")
         run("etcdctl", "--endpoints", node.url, "--user", f"app:{secret}", "put", "app/key", "v")
         gateway = node.gateway(node.gateway().call("auth/authenticate", name="app", password=secret)["token"])
@@ -292,8 +293,19 @@ class Access(Case):
         node.run("token", "revoke", secret.split("_")[1])
         self.refused(16, "invalid auth token", next, watch)
 
+    def test_an_admin_token_enables_users_who_then_log_in(self):
+        (node,) = self.servers.cluster(is_open=False)
+        etcdctl = ["etcdctl", "--endpoints", node.url, "--user"]
+        admin = "admin:" + node.text("token", "create", "admin", "--admin")
+        for command in ("user add root:word", "user grant-role root root", "auth enable"):
+            run(*etcdctl, admin, *command.split())
+        run(*etcdctl, "root:word", "put", "key", "v")
+        self.refused(3, "user name is empty", node.gateway().put, "key")
+        # As in etcd, so that a client logs in again and resumes the watch.
+        self.assertIn("invalid auth token", next(node.gateway("expired").watch())["cancel_reason"])
+
     def test_a_token_cannot_use_the_lease_of_another_prefix(self):
-        (node,) = self.servers.cluster(flags=["--etcd-auth", "token"])
+        (node,) = self.servers.cluster(is_open=False)
 
         def user(name):
             words = node.run("token", "create", name, "--prefix", f"{name}/").split()
@@ -316,7 +328,7 @@ class Access(Case):
         for name, authority in (("ca", None), ("stranger", None), ("client", "ca"), ("server", "ca")):
             certificate(root, name, authority)
         files = ["--etcd-certificate", root / "server.pem", "--etcd-key", root / "server.key"]
-        (node,) = self.servers.cluster(flags=[*files, "--etcd-client-ca", root / "ca.pem"])
+        (node,) = self.servers.cluster(is_open=False, flags=[*files, "--etcd-client-ca", root / "ca.pem"])
         put = ["etcdctl", "--endpoints", f"https://127.0.0.1:{node.port}", "--cacert", "ca.pem", "put", "key", "v"]
         run(*put, "--cert", "client.pem", "--key", "client.key", cwd=root)
         run(*put, "--cert", "ca.pem", "--key", "ca.key", cwd=root)

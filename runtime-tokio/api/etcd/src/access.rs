@@ -20,10 +20,7 @@ use quorate_control::protocol::properties::Audit;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::sorted::SortedSet;
 use quorate_etcd_admin::users::{User, Users};
-use quorate_platform::peer::{is_relayed, open_socket};
 use quorate_runtime_tokio::node::cluster::{Read, kv};
-use tokio::sync::OnceCell;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -37,62 +34,14 @@ const REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
 /// One connection.
 pub(crate) struct Client {
     peer: SocketAddr,
-    here: SocketAddr,
     pub(crate) place: Connection,
-    /// The uid of a local client. It is looked up once, and only if the node has confined programs.
-    user: OnceCell<Option<u32>>,
-    is_relayed: OnceLock<bool>,
     /// The common name of its certificate, if certificates name users. It may be empty.
     pub(crate) certified_name: OnceLock<String>,
 }
 
 impl Client {
-    pub(crate) fn new(peer: SocketAddr, here: SocketAddr, place: Connection) -> Client {
-        Client {
-            peer,
-            here,
-            place,
-            user: OnceCell::new(),
-            is_relayed: OnceLock::new(),
-            certified_name: OnceLock::new(),
-        }
-    }
-
-    /// Identifies the client of a listener that needs no tokens. It may do everything, unless it is a
-    /// confined program, or has come through a node to a listener that is meant for this machine.
-    async fn identify(&self, backend: &Backend) -> Result<Caller, Status> {
-        let confined = backend.hosted.apps.as_ref().map_or_default(|it| it.confined_users());
-        let Client { peer, here, .. } = *self;
-        let options = &backend.options;
-        let is_for_anyone = options.needs_tokens.is_some() || options.tls.authorities.is_some();
-        if is_for_anyone && confined.is_empty() {
-            return Ok(Caller::OWNER);
-        }
-        if *self.is_relayed.get_or_init(|| is_relayed(peer, here)) {
-            return Err(Status::permission_denied(
-                "quorate: a client of the ingress or of a call must log in: set `etcd_auth = \"token\"`",
-            ));
-        }
-        if confined.is_empty() {
-            return Ok(Caller::OWNER);
-        }
-        let look_up = || async move {
-            spawn_blocking(move || open_socket(peer, here)).await.ok()?.map(|it| it.user)
-        };
-        let user = *self.user.get_or_init(look_up).await;
-        let is_local = peer.ip() == here.ip()
-            || [peer, here].iter().any(|it| it.ip().to_canonical().is_loopback());
-        let mut tokens = confined.into_iter().filter(|(uid, _)| Some(*uid) == user);
-        match (tokens.next(), tokens.next()) {
-            // A local socket that has no user was closed before the lookup.
-            (None, _) if user.is_some() || !is_local => Ok(Caller::OWNER),
-            (Some((_, Some(token))), None) => {
-                backend.authenticator.application(&token).map_err(|why| invalid_token(&why))
-            }
-            _ => Err(Status::permission_denied(
-                "quorate: a confined application needs a user of its own, and must be running",
-            )),
-        }
+    pub(crate) fn new(peer: SocketAddr, place: Connection) -> Client {
+        Client { peer, place, certified_name: OnceLock::new() }
     }
 }
 
@@ -125,6 +74,14 @@ fn denied(denial: Denial) -> Status {
         Denial::Anonymous => Status::invalid_argument("etcdserver: user name is empty"),
         _ => permission_denied(),
     }
+}
+
+/// Refuses a client without a credential on a listener that needs one. It begins as etcd's error does.
+pub(crate) fn login_required() -> Status {
+    Status::invalid_argument(
+        "etcdserver: user name is empty: log in as an etcd user, or run `quorate token create NAME` and \
+         log in as NAME with that token as the password. The setting `etcd_auth = \"none\"` admits everybody",
+    )
 }
 
 /// Returns the users in this node's copy of the registry.
@@ -216,7 +173,8 @@ impl Access {
                 let message = "quorate: a web page needs `etcd_auth = \"token\"`, or its origin in etcd's flag --cors";
                 return Err(Status::permission_denied(message));
             }
-            _ => client.identify(backend).await?,
+            // The handshake has verified its certificate, or the listener was opened to everybody.
+            _ => Caller::OWNER,
         };
         if let Err(full) = client.place.authenticated() {
             log_refusal("an etcd client", client.peer, &full);

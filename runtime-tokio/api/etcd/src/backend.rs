@@ -101,7 +101,7 @@ impl Backend {
         Ok(Arc::new(Backend {
             replica: cluster.replica().await?,
             view: cluster.life().await?,
-            needs_tokens: options.needs_tokens == Some(true),
+            needs_tokens: options.needs_tokens.unwrap_or(options.tls.authorities.is_none()),
             users: Cached::default(),
             members: Cached::default(),
             condition: Cached::default(),

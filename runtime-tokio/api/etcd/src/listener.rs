@@ -103,12 +103,6 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
         };
         let socket = TcpListener::bind(address).await.and_then(with_backlog).map_err(unbound)?;
         let address = socket.local_addr().map_err(unbound)?;
-        let is_guarded = options.needs_tokens.is_some() || files.authorities.is_some();
-        if serves_clients && !is_guarded && !address.ip().is_loopback() {
-            return Err(usage(
-                "anyone who reaches this address could change the registry: set `etcd_client_ca`, or set `etcd_auth` to `token` or `none`",
-            ));
-        }
         let tls = tls.clone().filter(|_| is_secure);
         listeners.push(Listener { socket, address, tls, is_tls_optional, serves_clients });
     }
@@ -120,7 +114,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// The settings are unsafe or unusable, or the address cannot be bound.
+    /// The settings are unusable, or the address cannot be bound.
     pub async fn open(config: Config, hosted: Hosted) -> Result<Server, Failure> {
         Server::open_with(config.into(), hosted).await
     }
@@ -218,8 +212,7 @@ async fn accept_all(
                 continue;
             }
         };
-        let Ok(here) = stream.local_addr() else { continue };
-        let client = Arc::new(Client::new(peer, here, room.admit()));
+        let client = Arc::new(Client::new(peer, room.admit()));
         let stats = Arc::clone(&backend.hosted.etcd);
         stats.connections.fetch_add(serves_clients.into(), Ordering::Relaxed);
         let acceptor = tls.as_mut().map(ServerTls::acceptor);

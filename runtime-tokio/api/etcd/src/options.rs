@@ -50,8 +50,8 @@ pub struct Config {
     pub url: Option<String>,
     /// The certificates. Without one of its own the listener does not use TLS.
     pub tls: TlsFiles,
-    /// Whether clients need an access token. `None` means no, but only on a loopback address or
-    /// with client certificates.
+    /// Whether clients need an access token or a user's login. `None` means yes, unless they must
+    /// present a certificate.
     pub needs_tokens: Option<bool>,
 }
 

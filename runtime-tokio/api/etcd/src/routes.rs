@@ -17,7 +17,7 @@ use quorate_control::access::Permission::{
 use quorate_runtime_tokio::node::cluster::Read as Consistency;
 use tonic::{Code, Status};
 
-use crate::access::{Access, Client};
+use crate::access::{Access, Client, login_required};
 use crate::backend::Backend;
 use crate::call::{Call, Requests, drain};
 use crate::metrics::Meter;
@@ -223,7 +223,7 @@ async fn call(
     };
     let (route, access) = match admit(backend, client, route, &parts, requires_leader).await {
         Ok(admitted) => admitted,
-        Err(status) if is_watch && !backend.needs_tokens && lacks_login(&status) => {
+        Err(status) if is_watch && lacks_login(&status) => {
             return Box::pin(watch::refuse(start(Access::anonymous(client), body)?, status)).await;
         }
         Err(status) => {
@@ -269,7 +269,8 @@ async fn admit(
     };
     if let Err(status) = access.check(route.needs, &[]) {
         access.audit_denial(backend, route.operation).await;
-        return Err(status);
+        let lacks_token = backend.needs_tokens && access.caller.is_anonymous();
+        return Err(if lacks_token { login_required() } else { status });
     }
     if !access.caller.is_anonymous() {
         let state = match backend.replica.current().filter(|_| backend.has_caught_up()) {

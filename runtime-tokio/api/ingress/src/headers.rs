@@ -24,13 +24,11 @@ const REAL_IP: &str = "x-real-ip";
 pub(crate) struct Client {
     pub(crate) ip: IpAddr,
     pub(crate) is_tls: bool,
-    /// Whether a node has opened the connection for somebody else, who is then no trusted proxy.
-    pub(crate) is_relayed: bool,
 }
 
 impl Client {
     pub(crate) fn is_among(self, proxies: &[IpNet]) -> bool {
-        !self.is_relayed && proxies.iter().any(|network| network.contains(&self.ip))
+        proxies.iter().any(|network| network.contains(&self.ip))
     }
 }
 
@@ -196,7 +194,7 @@ mod tests {
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let mut headers: HeaderMap = pairs.collect();
         remove_hop_by_hop(&mut headers);
-        let client = Client { ip: from.parse().unwrap(), is_tls: false, is_relayed: false };
+        let client = Client { ip: from.parse().unwrap(), is_tls: false };
         let trust = Trust {
             proxies: vec!["10.0.0.0/8".parse().unwrap()],
             headers: vec!["x-forwarded-user".into(), "remote-user".into()],

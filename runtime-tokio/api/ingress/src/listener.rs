@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_platform::peer::is_relayed;
 use quorate_runtime_tokio::net::BACKLOG;
 use quorate_runtime_tokio::task;
 use rustls::ServerConfig;
@@ -96,14 +95,10 @@ async fn open(
     from: SocketAddr,
     tls: Option<Arc<ServerConfig>>,
 ) -> io::Result<(Stream, Client, bool)> {
-    let here = stream.stream.local_addr()?;
-    let mut client = Client { ip: from.ip().to_canonical(), is_tls: false, is_relayed: false };
-    let mut address = here.ip().to_canonical();
+    let mut client = Client { ip: from.ip().to_canonical(), is_tls: false };
+    let mut address = stream.stream.local_addr()?.ip().to_canonical();
     // Browsers connect ahead of their requests.
     timeout(http1::IDLE_TIMEOUT, stream.read_ahead()).await??;
-    // The mark is certain only once data has arrived.
-    let has_balancers = !shared.trust.proxies.is_empty() || !shared.proxy_protocol.is_empty();
-    client.is_relayed = has_balancers && is_relayed(from, here);
     if client.is_among(&shared.proxy_protocol) {
         let origin =
             timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream, client.ip)).await??;

@@ -101,12 +101,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_reaches_loopback_from_another_address_and_is_marked() {
+    async fn a_client_reaches_loopback_from_another_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let here = listener.local_addr().unwrap();
         let _client = crate::relay::connect(here).await.unwrap();
         let (_stream, peer) = listener.accept().await.unwrap();
         assert_eq!(peer.ip() == here.ip(), list().unwrap().is_empty(), "{peer}");
-        assert!(quorate_platform::peer::is_relayed(peer, here));
     }
 }

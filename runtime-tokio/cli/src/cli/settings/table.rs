@@ -108,8 +108,8 @@ settings! {
     ETCD_KEY: PathBuf = path("FILE");
     /// Require etcd clients to have a certificate from an authority in this PEM file
     ETCD_CLIENT_CA: PathBuf = path("FILE");
-    /// Whether etcd clients need an access token: `token` or `none` [default: none, but only on loopback or
-    /// with --etcd-client-ca]
+    /// Whether etcd clients must log in: `token`, or `none` to admit everybody [default: token, unless
+    /// --etcd-client-ca is set]
     ETCD_AUTH: bool = single("MODE", values::needs_tokens);
     /// Serve etcd's metrics and health checks at this address too, without TLS [default: off]
     ETCD_METRICS: String = single("ADDR", values::host_and_port);
