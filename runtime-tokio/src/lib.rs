@@ -38,16 +38,6 @@ pub mod trace;
 
 pub use node::Node;
 
-// The paths that these modules had in released versions.
-#[doc(hidden)]
-pub use disk::{journal, open_files, storage};
-#[doc(hidden)]
-pub use host::{edge, handle};
-#[doc(hidden)]
-pub use net::{class, frame, link, rooms, streams, tls};
-#[doc(hidden)]
-pub use node::{content, store, stores};
-
 /// Compiles and runs the examples of the library guide as doctests.
 #[cfg(all(doctest, not(madsim)))]
 #[doc = include_str!("../../docs/guides/library.md")]

@@ -224,7 +224,3 @@ impl TraceEvent {
         format!("#{} {} {text}", self.number, self.time)
     }
 }
-
-/// The former name of [`Position`].
-#[deprecated(note = "renamed to `Position`")]
-pub type Place = Position;

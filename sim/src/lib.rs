@@ -156,7 +156,3 @@ pub use violation::{ensure, mismatch, require, violated};
 
 /// The value that a progress callback returns to continue a search. `ControlFlow::Break` stops it.
 pub const CONTINUE: core::ops::ControlFlow<()> = core::ops::ControlFlow::Continue(());
-
-/// The former name of [`CONTINUE`].
-#[deprecated(note = "renamed to `CONTINUE`")]
-pub const GO_ON: core::ops::ControlFlow<()> = CONTINUE;

@@ -348,27 +348,3 @@ fn size(item: &FeedItem) -> usize {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`EventCursor`].
-#[deprecated(note = "renamed to `EventCursor`")]
-pub type Place = EventCursor;
-
-/// The former name of [`FeedItem`].
-#[deprecated(note = "renamed to `FeedItem`")]
-pub use self::FeedItem as Heard;
-
-/// The former name of [`FeedMessage`].
-#[deprecated(note = "renamed to `FeedMessage`")]
-pub use self::FeedMessage as Word;
-
-/// The former name of [`FeedSender`].
-#[deprecated(note = "renamed to `FeedSender`")]
-pub type Telling = FeedSender;
-
-/// The former name of [`PublishedSubjects`].
-#[deprecated(note = "renamed to `PublishedSubjects`")]
-pub type Saying = PublishedSubjects;
-
-/// The former name of [`WantedSubjects`].
-#[deprecated(note = "renamed to `WantedSubjects`")]
-pub type Speakers = WantedSubjects;

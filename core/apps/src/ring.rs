@@ -540,7 +540,3 @@ impl Ring {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`RingInput`].
-#[deprecated(note = "renamed to `RingInput`")]
-pub use self::RingInput as News;

@@ -503,14 +503,6 @@ impl Followed {
     }
 }
 
-/// The former name of [`SwitchoverRequest`].
-#[deprecated(note = "renamed to `SwitchoverRequest`")]
-pub type Wish = SwitchoverRequest;
-
-/// The former name of [`ZoneAnnouncement`].
-#[deprecated(note = "renamed to `ZoneAnnouncement`")]
-pub type Said = ZoneAnnouncement;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -694,7 +694,3 @@ impl Machine for Log {
         self.entries.check();
     }
 }
-
-/// The former name of [`RelativePosition`].
-#[deprecated(note = "renamed to `RelativePosition`")]
-pub type Beside = RelativePosition;

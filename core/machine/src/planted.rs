@@ -52,21 +52,6 @@ macro_rules! bugs {
     };
 }
 
-/// Keeps the constants of released bugs that are no longer planted.
-#[doc(hidden)]
-#[macro_export]
-macro_rules! retired_bugs {
-    ($($name:ident)*) => {
-        $(
-            #[doc(hidden)]
-            #[deprecated(note = "this bug is no longer planted, so enabling it has no effect")]
-            #[allow(non_upper_case_globals, reason = "bugs are named in snake case, like tests")]
-            pub const $name: $crate::planted::Bug =
-                $crate::planted::Bug::new(stringify!($name), "retired", "no effect");
-        )*
-    };
-}
-
 /// `bug!(name => wrong);` executes `wrong` if the named bug is enabled in this run, and
 /// `bug!(name => let x = wrong);` then shadows the variable `x`. `bug!(name)` alone evaluates to
 /// whether it is enabled.

@@ -163,10 +163,6 @@ pub fn days(now: WallTime) -> [u64; 3] {
     [today, today.saturating_sub(1), today + 1]
 }
 
-/// The former name of [`LanPacket`].
-#[deprecated(note = "renamed to `LanPacket`")]
-pub use self::LanPacket as Say;
-
 #[cfg(test)]
 mod tests {
     use alloc::vec::Vec;

@@ -49,20 +49,3 @@ quorate_machine::bugs! {
     the_silent_rest_ever_longer in overlay: "the dial backoff for an unresponsive node grows to a quarter of an hour instead of half a minute"
     a_majority_founds in bootstrap: "a mesh is founded once a majority of the seeds are unjoined, rather than all of them"
 }
-
-quorate_machine::retired_bugs! {
-    gap_outlives_its_link gap_timer_stands_still session_never_expires half_decoded_is_enough
-    stalled_transfer_kept sent_means_arrived dead_parent_stays prunes_are_not_heeded
-    who_withholds_is_parent_again entries_cross_by_word words_cross_on_long_links
-    near_ones_are_not_sought window_stays_small end_overtakes_the_rest quiet_time_is_saved_up
-    quiet_peer_makes_up_for_it ping_timer_stands_still announcements_go_on_unchecked
-    announcements_are_not_refreshed announcements_never_expire withdrawals_are_not_told
-    tables_are_not_compared earlier_lives_have_the_last_word all_who_have_it_answer
-    last_page_comes_early gone_streams_keep_their_credit what_was_sought_stays_sought
-    suspects_have_no_least_time only_answers_are_signs_of_life only_unknown_nodes_are_lacked
-    quiet_class_makes_up_for_it resets_wake_no_writer as_many_subjects_are_no_news
-    questions_grow_rare_without_bound ended_streams_are_left_in_silence who_leaves_keeps_its_turn
-    silent_strangers_never_fail nudges_in_a_session_are_lost only_who_showed_a_gap_is_asked
-    pages_begin_with_the_newest_chain many_short_entries_are_few idle_trees_are_never_forgotten
-    every_seed_founds
-}

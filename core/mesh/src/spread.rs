@@ -483,7 +483,3 @@ impl GossipPeer {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`PeerStats`].
-#[deprecated(note = "renamed to `PeerStats`")]
-pub type Standing = PeerStats;

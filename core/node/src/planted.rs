@@ -45,25 +45,3 @@ quorate_machine::bugs! {
     damage_sets_no_write_fence in node: "a node whose log is damaged writes before every member has confirmed the end of its chain"
     damaged_logs_get_images in log: "an index snapshot is taken of a damaged log, so the next startup misses the damage"
 }
-
-quorate_machine::retired_bugs! {
-    divergence_ignored fork_story_begins_late waivers_forgotten parked_looked_at_once
-    rest_not_written_down checkpoints_answered_without_end merged_checkpoints_not_served
-    images_of_another_past images_outlive_a_pruning restored_disk_trusted
-    the_members_of_an_old_disk_vouch own_entries_come_back_unnoticed newcomers_held_against_others
-    bad_signatures_without_end members_met_are_dialled_late stories_not_checked
-    invitations_not_looked_at tips_not_told_to_sync nobody_hands_out_keys last_entry_not_sent
-    reads_wait_for_nobody any_peer_is_as_good_as_a_mirror what_spreads_is_not_waited_for
-    links_tell_who_is_there waived_waits_again unknown_peers_are_called_removed
-    keys_handed_out_from_an_old_disk pruning_forgets_the_ticket keys_are_handed_out_at_one_try
-    lost_lasting_entries_are_not_missed parked_entries_sleep_after_a_start damaged_logs_are_trusted
-    first_expulsion_stays restarts_forget_the_invitation new_leaders_leave_removed_votes
-    short_absence_is_enough stale_proposals_keep_history one_lost_mirror_ends_the_wait
-    moved_nodes_greet_as_before waiting_writes_outlast_suspicion lost_own_entries_leave_no_trace
-    own_orphans_are_not_given_back parked_removals_close_no_link keepers_hand_out_keys
-    undone_removals_are_still_told slow_members_count_as_absent late_entries_stir_no_proposal
-    forgers_are_let_in_again joining_writes_wait_for_the_gone first_address_stays
-    cuts_from_mirrors_go_unnoticed reads_do_not_wait_for_openings listed_entries_are_forgotten
-    snapshots_have_one_deadline prunings_strand_an_opening mirrors_hear_announcements
-    voters_are_left_to_the_overlay
-}

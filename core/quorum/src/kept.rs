@@ -439,10 +439,6 @@ impl PersistentState {
     }
 }
 
-/// The former name of [`PersistentState`].
-#[deprecated(note = "renamed to `PersistentState`")]
-pub type Kept = PersistentState;
-
 #[cfg(test)]
 mod tests {
     use alloc::string::ToString;

@@ -691,7 +691,3 @@ impl Machine for Quorum {
         self.rollouts.iter().for_each(|(_, reports)| reports.assert_counts());
     }
 }
-
-/// The former name of [`PersistentState`].
-#[deprecated(note = "renamed to `PersistentState`")]
-pub type Kept = PersistentState;

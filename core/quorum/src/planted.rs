@@ -37,14 +37,3 @@ quorate_machine::bugs! {
     learning_stops_at_a_known_signal in rollouts: "the votes attached to a report are skipped after the first one that is already known"
     a_fetch_outruns_the_hold in rollouts: "a pause or a halt does not stop a node that has begun to fetch the artifact"
 }
-
-quorate_machine::retired_bugs! {
-    other_networks_replace far_future_is_taken old_quorum_is_enough anything_is_taken_back
-    hash_is_not_compared no_quarantine deadline_is_ignored each_rollout_for_itself waves_do_not_wait
-    forged_reports_count acts_on_what_it_heard_first first_report_stands retried_beside_others
-    standstill_is_silent reboots_need_a_newer_version waves_do_not_soak expirations_are_ignored
-    one_goes_a_wave_early reports_end_with_a_restart taken_back_stays_above_the_floor
-    one_of_two_hashes_runs what_may_run_again_passes_the_floor successions_count_in_any_network
-    reports_during_a_run_never_count resume_bears_only_what_halted standstill_outlasts_the_retry
-    signatures_fit_any_succession old_runs_count_as_installed
-}

@@ -200,7 +200,3 @@ impl Signal {
         now >= self.created_at.saturating_add(lifetime_s)
     }
 }
-
-/// The former name of [`TallyResult`].
-#[deprecated(note = "renamed to `TallyResult`")]
-pub use self::TallyResult as Standing;

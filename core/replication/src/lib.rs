@@ -89,11 +89,3 @@ pub use message::{Command, Event, InSync, Message, Record, Registered, ReplicaSt
 pub use position::Position;
 pub use replica::{Config, MAX_PEERS, Replication};
 pub use window::{CHANGE_BYTES, MESSAGE_BYTES, WINDOW_BYTES, WINDOW_CHANGES};
-
-/// The former name of [`ChangeId`].
-#[deprecated(note = "renamed to `ChangeId`")]
-pub type Stand = ChangeId;
-
-/// The former name of [`ReplicaState`].
-#[deprecated(note = "renamed to `ReplicaState`")]
-pub type Kept = ReplicaState;

@@ -55,10 +55,3 @@ quorate_machine::bugs! {
     first_state_is_lost_in_a_crash in replication: "a new replica that crashes before it has created its file loses the commits that it has acknowledged"
     unreadable_file_counts_as_missing in replication: "a replica takes a file that it cannot examine for a missing one"
 }
-
-quorate_machine::retired_bugs! {
-    leads_outside_the_set promise_is_forgotten one_token_twice log_begins_anew_unread
-    late_news_shrinks_the_set replaced_copies_keep_their_window set_shrinks_below_its_copies
-    full_windows_keep_their_beginning tokens_are_written_once commits_wait_in_silence
-    takeovers_fetch_in_circles large_changes_fit_no_message
-}

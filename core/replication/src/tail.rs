@@ -90,10 +90,6 @@ impl Tail {
     }
 }
 
-/// The former name of [`WalIndexState`].
-#[deprecated(note = "renamed to `WalIndexState`")]
-pub type Look = WalIndexState;
-
 #[cfg(test)]
 mod tests {
     use super::*;

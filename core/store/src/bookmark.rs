@@ -293,7 +293,3 @@ impl Bookmark {
 fn short(hash: Hash) -> [u8; SHORT] {
     core::array::from_fn(|at| hash.0[at])
 }
-
-/// The former name of [`ReadPosition`].
-#[deprecated(note = "renamed to `ReadPosition`")]
-pub type Told = ReadPosition;

@@ -379,7 +379,3 @@ fn release(counts: &mut SortedMap<NodeId, usize>, whose: NodeId) {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`Admission`].
-#[deprecated(note = "renamed to `Admission`")]
-pub use self::Admission as Kept;

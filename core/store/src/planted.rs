@@ -55,20 +55,3 @@ quorate_machine::bugs! {
     images_forget_references in log: "a restart from an index snapshot loses the index of the blobs that the store references"
     resynced_watches_stay_lagged in watch: "a watch that resyncs after falling behind is still marked as lagging"
 }
-
-quorate_machine::retired_bugs! {
-    clock_forgets_what_it_saw cut_not_heeded predecessor_not_compared first_fork_stays
-    links_not_compared signatures_not_checked second_story_dropped orphans_without_bound
-    cut_leaves_orphans_waiting snapshot_root_not_compared settled_citations_waited_for
-    cut_leaves_heads sealed_text_can_be_moved removed_members_are_given_keys
-    new_keys_cite_no_removal spent_key_used_on sealed_store_writes_in_clear second_removal_ignored
-    record_position_off_by_one pruned_changes_are_told cuts_not_watched
-    counted_anew_additions_replace leaving_undoes_a_removal late_entry_counts_twice
-    guests_are_settled_before_their_invitation merged_checkpoints_bring_back
-    pruning_forgets_references readmitted_mirrors_stay_for_good delete_uncovers_a_hidden_set
-    snapshots_leave_orphans_waiting newest_key_outlasts_a_leaving last_place_states_nothing
-    guests_outlast_their_inviter invitations_begin_no_epoch next_place_overtakes_nothing
-    bookmarks_pass_whole_entries tickets_outlast_their_inviter corrected_clocks_write_on
-    checkpoints_leave_the_clock_behind cut_off_entries_are_signed_for silent_guests_count_as_absent
-    half_may_be_passed_over late_references_are_not_noted
-}

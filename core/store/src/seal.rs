@@ -279,14 +279,6 @@ fn padded(len: usize) -> usize {
     ((len + step) & !step).min(MAX_TEXT_BYTES - TAG_BYTES)
 }
 
-/// The former name of [`EntryPosition`].
-#[deprecated(note = "renamed to `EntryPosition`")]
-pub type Place = EntryPosition;
-
-/// The former name of [`CurrentEpoch`].
-#[deprecated(note = "renamed to `CurrentEpoch`")]
-pub type Standing = CurrentEpoch;
-
 #[cfg(test)]
 mod tests {
     use super::*;

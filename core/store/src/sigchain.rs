@@ -592,7 +592,3 @@ fn check_side(run: &[Bytes], store: Hash, verify: Verify) -> Result<SignedHeader
     }
     headers.into_iter().next().ok_or(ProofError::Malformed)
 }
-
-/// The former name of [`ChainPosition`].
-#[deprecated(note = "renamed to `ChainPosition`")]
-pub type Place = ChainPosition;

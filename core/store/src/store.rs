@@ -601,7 +601,3 @@ impl Store {
             .all(|mark| mark.height == 0 || self.membership.author(&mark.author).is_some())
     }
 }
-
-/// The former name of [`BaseCheckpoint`].
-#[deprecated(note = "renamed to `BaseCheckpoint`")]
-pub type Rest = BaseCheckpoint;

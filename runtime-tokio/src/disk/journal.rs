@@ -457,7 +457,3 @@ impl fmt::Debug for Journal {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`TornTail`].
-#[deprecated(note = "renamed to `TornTail`")]
-pub type Cut = TornTail;

@@ -303,7 +303,3 @@ impl<M: Machine> Actions<'_, M> {
         self.logged.of(lane)
     }
 }
-
-/// The former name of [`SnapshotWriter`].
-#[deprecated(note = "renamed to `SnapshotWriter`")]
-pub type Draw = SnapshotWriter;

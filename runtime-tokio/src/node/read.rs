@@ -494,7 +494,3 @@ fn change_of(
         _ => None,
     })
 }
-
-/// The former name of [`KeyState`].
-#[deprecated(note = "renamed to `KeyState`")]
-pub type Stands = KeyState;

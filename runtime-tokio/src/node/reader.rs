@@ -479,10 +479,6 @@ impl FromStr for Position {
     }
 }
 
-/// The former name of [`ReaderUpdate`].
-#[deprecated(note = "renamed to `ReaderUpdate`")]
-pub type News = ReaderUpdate;
-
 #[cfg(test)]
 mod tests {
     use super::*;

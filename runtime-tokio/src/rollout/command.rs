@@ -198,10 +198,6 @@ fn marked(mark: &str) -> Vec<i32> {
     marked
 }
 
-/// The former name of [`SHUTDOWN_GRACE`].
-#[deprecated(note = "renamed to `SHUTDOWN_GRACE`")]
-pub const PATIENCE_AT_STOP: Duration = SHUTDOWN_GRACE;
-
 #[cfg(test)]
 mod tests {
     use std::fs;

@@ -236,7 +236,3 @@ fn log_event(event: &Event) {
         Event::Publish(_) => {}
     }
 }
-
-/// The former name of [`RolloutEvent`].
-#[deprecated(note = "renamed to `RolloutEvent`")]
-pub use self::RolloutEvent as Happening;

@@ -271,7 +271,3 @@ impl<M: Model> Replay<'_, M> {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`ClaimedPosition`].
-#[deprecated(note = "renamed to `ClaimedPosition`")]
-pub type Place = ClaimedPosition;

@@ -25,10 +25,6 @@ pub struct Host {
     steps: u64,
 }
 
-/// The former name of the effects that a host returns.
-#[deprecated(note = "use `Recorded<Node>`")]
-pub type Told = Recorded<Node>;
-
 impl Host {
     /// Creates a node whose key is derived from `seed`, without starting it.
     #[must_use]

@@ -146,7 +146,3 @@ impl Members {
         self.owners.iter().map(|(partition, owner)| (*partition, owner))
     }
 }
-
-/// The former name of [`RingKey`].
-#[deprecated(note = "renamed to `RingKey`")]
-pub use self::RingKey as Place;

@@ -47,7 +47,3 @@ pub struct Written {
     /// The results of the reads, in order: each key's last revision and its value, if it exists.
     pub got: Vec<Option<(u64, Vec<u8>)>>,
 }
-
-/// The former name of [`RingKey`].
-#[deprecated(note = "renamed to `RingKey`")]
-pub use self::RingKey as Place;

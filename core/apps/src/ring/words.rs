@@ -109,14 +109,6 @@ impl FromStr for FromProgram {
     }
 }
 
-/// The former name of [`ToProgram`].
-#[deprecated(note = "renamed to `ToProgram`")]
-pub use self::ToProgram as Tell;
-
-/// The former name of [`FromProgram`].
-#[deprecated(note = "renamed to `FromProgram`")]
-pub use self::FromProgram as Said;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -238,7 +238,3 @@ fn targets(catalog: &Catalog, service: &Name, selector: Whom) -> Vec<Target> {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`AttemptOutcome`].
-#[deprecated(note = "renamed to `AttemptOutcome`")]
-pub use self::AttemptOutcome as Came;

@@ -476,7 +476,3 @@ impl Round {
 
 #[cfg(test)]
 mod tests;
-
-/// The former name of [`WitnessRequest`].
-#[deprecated(note = "renamed to `WitnessRequest`")]
-pub use self::WitnessRequest as Ask;

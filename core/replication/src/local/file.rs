@@ -15,7 +15,7 @@ use super::operation::{FileJob, Step, Wait};
 use super::record::{AppliedMark, Phase, ReplicaRecord};
 use super::status::{FileStatus, Recovery};
 use crate::{ChangeId, Position, Record};
-use loss::{fail_on, mark_lost};
+use loss::mark_lost;
 
 mod adoption;
 mod loss;
@@ -265,22 +265,6 @@ impl ReplicaFile {
         Ok(recovery)
     }
 
-    /// Like [`start`](Self::start), but a recovery is an error.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the replica must be opened again.
-    #[deprecated(note = "use `start`")]
-    pub fn open<E: DiskError>(
-        &mut self,
-        host: &mut impl Host<E>,
-        mark: Option<AppliedMark>,
-        redo: impl Iterator<Item = (u64, Record)>,
-    ) -> Result<(), E> {
-        let recovery = self.start(host, mark, redo)?;
-        fail_on(recovery, host.disk())
-    }
-
     fn open_replica<E: DiskError>(
         &mut self,
         host: &mut impl Host<E>,
@@ -435,17 +419,6 @@ impl ReplicaFile {
     pub fn poll_interval_us(&self) -> u64 {
         let is_busy = self.mode == FileMode::Program || self.unverified.is_some();
         if is_busy { WAL_POLL_INTERVAL_US } else { FSYNC_INTERVAL_US }
-    }
-
-    /// Like [`tick`](Self::tick), but a recovery is an error.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the replica must be opened again.
-    #[deprecated(note = "use `tick`")]
-    pub fn poll<E: DiskError>(&mut self, host: &mut impl Host<E>, now: Time) -> Result<(), E> {
-        let recovery = self.tick(host, now)?;
-        fail_on(recovery, host.disk())
     }
 
     /// Performs the periodic work. After a recovery, the replica must be opened again.

@@ -13,7 +13,6 @@
 //! The supervisor of the program requests [`Operation`]s and observes the [`Status`]. A
 //! [`StandbyFile`] replaces all of this while another zone has the primary.
 
-mod deprecated;
 mod disk;
 mod file;
 mod lag;
@@ -28,8 +27,6 @@ mod record;
 mod standby;
 mod status;
 
-#[expect(deprecated, reason = "they were released")]
-pub use deprecated::{discard_damaged_log, discard_if_outdated, distrust_if_new, inspect, load};
 pub use disk::state_files::{read_state_files, write_state_files};
 pub use disk::{
     Disk, DiskError, FileError, FileErrorKind, Probe, Reach, ReplicaError, State, StateFile,

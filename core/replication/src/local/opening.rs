@@ -146,7 +146,7 @@ fn open(stored: Stored<ReplicaRecord>, seen: &Observed) -> Opening {
 }
 
 /// Returns whether a replica in a copied directory may lack acknowledged commits, and can be rebuilt.
-pub(super) fn is_outdated(record: &ReplicaRecord, promised: u64, me: NodeId, set: &InSync) -> bool {
+fn is_outdated(record: &ReplicaRecord, promised: u64, me: NodeId, set: &InSync) -> bool {
     bug!(copied_replica_is_trusted => return false);
     // A token is used only once, so nothing is acknowledged under it after its program has stopped.
     let is_final = matches!(record.phase, Phase::Closed(_, it) if it.stopped || set.primary == me);

@@ -266,10 +266,6 @@ fn random_u64() -> u64 {
     getrandom::u64().unwrap_or_default()
 }
 
-/// The former name of [`LanDiscovery`].
-#[deprecated(note = "renamed to `LanDiscovery`")]
-pub type Place = LanDiscovery;
-
 #[cfg(test)]
 mod tests {
     use super::*;

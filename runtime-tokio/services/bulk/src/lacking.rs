@@ -185,7 +185,3 @@ fn owned(value: RowValue<'_>) -> Value {
         RowValue::Set(members) => Value::Set(members.to_vec()),
     }
 }
-
-/// The former name of [`RequiredChanges`].
-#[deprecated(note = "renamed to `RequiredChanges`")]
-pub use self::RequiredChanges as Lacking;

@@ -442,11 +442,3 @@ impl Drop for Listener {
         self.interest.send_modify(|interest| interest.leave(&self.selector.subjects, now));
     }
 }
-
-/// The former name of [`Recipients`].
-#[deprecated(note = "renamed to `Recipients`")]
-pub type Told = Recipients;
-
-/// The former name of [`SubscriptionUpdate`].
-#[deprecated(note = "renamed to `SubscriptionUpdate`")]
-pub use self::SubscriptionUpdate as News;

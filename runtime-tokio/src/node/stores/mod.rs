@@ -365,7 +365,3 @@ impl Stores {
         Ok(store.founding.store())
     }
 }
-
-/// The former name of [`StoreStatus`].
-#[deprecated(note = "renamed to `StoreStatus`")]
-pub type Kept = StoreStatus;

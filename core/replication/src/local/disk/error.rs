@@ -74,8 +74,6 @@ pub enum ReplicaError {
     Corrupt(String, String),
     /// The file had a WAL that was not its own.
     StrayWal(String),
-    /// The file no longer matches the seal from its restore.
-    DamagedAfterRestore(String),
     /// The replica's record is damaged.
     RecordDamaged(String),
     /// The disk cannot store this state file.
@@ -132,9 +130,6 @@ impl fmt::Display for ReplicaError {
             Self::Corrupt(path, defect) => write!(f, "{path} is damaged ({defect})"),
             Self::StrayWal(path) => {
                 write!(f, "{path} had a foreign `-wal` file, which was renamed")
-            }
-            Self::DamagedAfterRestore(path) => {
-                write!(f, "{path} was damaged after it was restored")
             }
             Self::RecordDamaged(path) => write!(f, "the record of the replica {path} is damaged"),
             Self::UnsupportedStateFile(file) => {

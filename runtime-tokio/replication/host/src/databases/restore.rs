@@ -136,30 +136,6 @@ impl Database {
         Ok(StagedRestore { pending, staged })
     }
 
-    /// Requests a restore at the program's next start on this node, whenever that is.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the requested database cannot be prepared from `source`.
-    #[deprecated(note = "use `restore_at_next_start`")]
-    pub async fn wish(
-        &self,
-        source: Source,
-    ) -> Result<oneshot::Receiver<Result<(), String>>, String> {
-        let mut restore =
-            self.restore_at_next_start(source, None).await.map_err(|it| it.to_string())?;
-        restore.detach();
-        let (done, result) = oneshot::channel();
-        task::spawn(async move {
-            match restore.wait().await {
-                Err(ReplaceError::Cancelled) => drop(done),
-                // The requester may have disconnected.
-                ended => drop(done.send(ended.map_err(|it| it.to_string()))),
-            }
-        });
-        Ok(result)
-    }
-
     /// Restores the database while the application is not running anywhere, and makes this node its
     /// only in-sync replica. Waits up to `timeout` for a program that is still stopping.
     ///

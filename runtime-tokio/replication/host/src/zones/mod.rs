@@ -29,7 +29,3 @@ pub async fn addresses(node: &Node) -> BTreeMap<NodeId, String> {
     let own = node.address().map(|address| (node.id(), address.to_owned()));
     contacts.into_iter().map(|contact| (contact.node, contact.address)).chain(own).collect()
 }
-
-/// The former name of [`ZoneTicket`].
-#[deprecated(note = "renamed to `ZoneTicket`")]
-pub type Pass = ZoneTicket;
