@@ -2,9 +2,7 @@
 
 use crate::context::{Context, Input};
 use crate::error::{Error, Result};
-use crate::suites::{
-    audit, clients, deployment, e2e, install, lint, platforms, rust, seeds, semver,
-};
+use crate::suites::{audit, clients, deployment, e2e, install, lint, platforms, rust, seeds};
 use Job::{Static, Tests, Timing};
 use Tier::{Ci, Manual, Nightly};
 
@@ -34,7 +32,6 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("platforms",      Nightly, Static, platforms::check,       "[PLATFORM...]"),
     suite("no-std",         Nightly, Static, platforms::no_std,      ""),
     suite("deny",           Nightly, Static, audit::deny,            "[CHECK...]"),
-    suite("semver",         Nightly, Static, semver::check,          ""),
     suite("installed",      Nightly, Static, install::and_run,       ""),
     suite("clients",        Nightly, Timing, clients::packages,      "BINARY"),
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),

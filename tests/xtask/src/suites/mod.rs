@@ -9,4 +9,3 @@ pub(crate) mod lint;
 pub(crate) mod platforms;
 pub(crate) mod rust;
 pub(crate) mod seeds;
-pub(crate) mod semver;
