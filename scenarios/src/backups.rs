@@ -27,8 +27,8 @@ use storage::{Manifest, Message, Storage};
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "repository", Backups;
     backup_pauses "backups and prunes are paused and killed at any step, and their requests arrive minutes late"
-        ["committed", "withdrawn", "split", "unsettled", "lapsed", "waited", "pruned"];
-    backup_crowd "backups and prunes overlap and are killed; no backup waits or fails" ["committed", "busy", "pruned"];
+        ["committed", "withdrawn", "split", "unsettled", "pruned"];
+    backup_crowd "backups and prunes overlap and are killed; no backup fails" ["committed", "busy", "pruned"];
 };
 
 const STORAGE: NodeId = NodeId([0; 32]);
@@ -44,8 +44,8 @@ pub(crate) enum Op {
     Backup(Order),
     /// Only prunes.
     Prune { is_unlucky: bool },
-    /// Leaves the lock of a prune of version 0.2.
-    OldLock,
+    /// Leaves the lock of a prune that was killed at once.
+    StaleLock,
 }
 
 /// What to back up.
@@ -146,7 +146,6 @@ impl Backups {
     fn pruned(&mut self, result: &Result<Pruned, Stop>, cx: &mut HostCx<'_, Self>) {
         cx.mark(match result {
             Ok(Pruned::All) => "pruned",
-            Ok(Pruned::Lapsed) => "lapsed",
             Ok(_) => "busy",
             Err(_) => "a prune failed",
         });
@@ -183,7 +182,7 @@ impl System for Backups {
                 is_unlucky,
             };
             let op = match rng.below(40) {
-                0 if self.has_pauses => Op::OldLock,
+                0 if self.has_pauses => Op::StaleLock,
                 0..10 => Op::Prune { is_unlucky },
                 _ => Op::Backup(order),
             };
@@ -215,9 +214,7 @@ impl System for Backups {
             Report::Failed(stop) if is_calm => {
                 cx.fail(format!("a backup without pauses must succeed: it ended with {stop:?}"));
             }
-            Report::Waited if is_calm => cx.fail("a backup must not wait for a prune"),
             Report::Failed(_) => cx.mark("a backup failed"),
-            Report::Waited => cx.mark("waited"),
             Report::Pruned(result) => self.pruned(&result, cx),
             Report::Reached(mark) => cx.mark(mark),
         }

@@ -5,7 +5,7 @@ use alloc::string::String;
 use quorate_machine::bug;
 use quorate_machine::sorted::SortedMap;
 
-use crate::locks::{Condemned, Role, Survey};
+use crate::locks::{Condemned, Survey};
 use crate::references::References;
 use crate::request::{Answer, Directory, Request, Sequence, Step, Stop, finish};
 
@@ -38,7 +38,7 @@ impl Reuse {
     }
 }
 
-/// Begins a backup whose lock is written. It waits only for a prune of version 0.2 or earlier.
+/// Begins a backup whose lock is written. It never waits.
 #[derive(Clone, Debug)]
 pub struct Begin {
     stage: Stage,
@@ -56,7 +56,7 @@ impl Begin {
     /// Creates the sequence for the holder of `lock`.
     #[must_use]
     pub fn new(lock: &str) -> Begin {
-        Begin { stage: Stage::Surveying(Survey::new(lock, Role::Backup)), reuse: Reuse::default() }
+        Begin { stage: Stage::Surveying(Survey::new(lock)), reuse: Reuse::default() }
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use quorate_machine::bug;
 
 use crate::inventory::TakeInventory;
-use crate::locks::{Role, Survey};
+use crate::locks::Survey;
 use crate::request::{Answer, Directory, Request, Sequence, Step, Stop, finish, sequence};
 
 /// Commits a backup whose chunks are durable. If it succeeds, no prune deletes any of them while
@@ -32,7 +32,7 @@ impl Commit {
     /// Creates the sequence for the holder of `lock`, whose manifest refers to `chunks`.
     #[must_use]
     pub fn new(lock: &str, chunks: Vec<String>) -> Commit {
-        Commit { chunks, stage: Stage::Surveying(Survey::new(lock, Role::Backup)) }
+        Commit { chunks, stage: Stage::Surveying(Survey::new(lock)) }
     }
 
     fn ask(&mut self, stage: Stage, request: Request) -> Step<()> {

@@ -1,8 +1,7 @@
 //! The directory `locks`.
 //!
 //! A *lock* announces a backup or a prune, and expires. It keeps a prune from making a running
-//! backup fail, and is all that versions up to 0.2 observe. A *condemnation* announces the deletion
-//! of some chunks, and never expires.
+//! backup fail. A *condemnation* announces the deletion of some chunks, and never expires.
 
 use alloc::format;
 use alloc::string::String;
@@ -17,7 +16,7 @@ pub const LOCK_EXPIRES_MS: u64 = 120_000;
 
 const WRITE: &str = "write-";
 const COLLECT: &str = "collect-";
-/// Earlier versions take this for one of their own prunes, and wait.
+/// Version 0.3.0 waits for a prune whose lock lacks the `2-`.
 const CONDEMNING: &str = "collect-2-";
 const CONDEMNED: &str = "condemned-";
 
@@ -89,26 +88,19 @@ impl Others {
     pub(crate) fn are_pruning(&self) -> bool {
         self.live.iter().any(|name| name.starts_with(COLLECT))
     }
-
-    /// Such a prune condemns nothing, so only its lock protects a backup from it.
-    fn include_an_old_prune(&self) -> bool {
-        self.live.iter().any(|name| name.starts_with(COLLECT) && !name.starts_with(CONDEMNING))
-    }
 }
 
 /// Looks at the others' locks, and removes the expired ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Survey {
     lock: String,
-    role: Role,
     misses: u8,
     found: Option<Others>,
 }
 
 impl Survey {
-    /// A backup's survey lasts until no earlier version is pruning.
-    pub(crate) fn new(lock: &str, role: Role) -> Survey {
-        Survey { lock: lock.into(), role, misses: 0, found: None }
+    pub(crate) fn new(lock: &str) -> Survey {
+        Survey { lock: lock.into(), misses: 0, found: None }
     }
 
     fn examine(&mut self, mut locks: Vec<Object>) -> Step<Others> {
@@ -129,9 +121,6 @@ impl Survey {
                 true => others.live.push(lock.name),
                 false => expired.push(lock.name),
             }
-        }
-        if self.role == Role::Backup && others.include_an_old_prune() {
-            return Step::Ask(Request::Wait);
         }
         if expired.is_empty() {
             return Step::End(Ok(others));

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::{bug, limit};
 
-use crate::locks::{Role, Survey, condemnation};
+use crate::locks::{Survey, condemnation};
 use crate::references::References;
 use crate::request::{Answer, Directory, Object, Request, Sequence, Step, Stop, finish, is_chunk};
 
@@ -23,8 +23,6 @@ pub enum Pruned {
     All,
     /// Another backup or prune is running.
     Busy,
-    /// Its lock may have expired.
-    Lapsed,
     /// The manifest with this id is damaged, and may refer to any chunk.
     Blocked(String),
 }
@@ -101,9 +99,7 @@ impl Prune {
             (Step::End(Err(stop)), _) => self.end(Err(stop)),
             (_, Some(id)) => self.end(Ok(Pruned::Blocked(id.clone()))),
             (_, None) => match self.stage {
-                Stage::Reading => {
-                    self.enter(Stage::Surveying(Survey::new(&self.lock, Role::Prune)))
-                }
+                Stage::Reading => self.enter(Stage::Surveying(Survey::new(&self.lock))),
                 Stage::Rereading => self.condemn(),
                 // A power failure could bring back a manifest without its chunks.
                 _ => self.ask(Stage::Syncing, Request::SyncBackups),
@@ -136,9 +132,6 @@ impl Prune {
     }
 
     fn deleted(&mut self, answer: &Answer) -> Step<Pruned> {
-        if *answer == Answer::Lapsed {
-            return self.end(Ok(Pruned::Lapsed));
-        }
         let (name, batch) = self.condemned.pop().expect("a batch is being deleted");
         let is_settled = matches!(answer, Answer::Done | Answer::Refused);
         bug!(retried_deletions_count_as_settled => let is_settled = true);

@@ -80,8 +80,6 @@ pub enum Request {
     Delete(Vec<String>),
     /// Deletes these condemnations.
     Lift(Vec<String>),
-    /// Waits a moment, because version 0.2 or earlier is pruning.
-    Wait,
 }
 
 /// The host's answer to a [`Request`].
@@ -101,9 +99,6 @@ pub enum Answer {
     Damaged,
     /// The chunks are deleted, but an earlier attempt had no answer and may still arrive.
     Unsettled,
-    /// No chunk was deleted, because the caller's lock may have expired. Backups of version 0.2 and
-    /// earlier rely on that lock.
-    Lapsed,
 }
 
 /// An object in a listing.

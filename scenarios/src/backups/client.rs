@@ -2,7 +2,7 @@
 //! runtime does. If it is unlucky, it stops for minutes just before a call, or the call is delayed.
 
 use quorate_core::machine::Time;
-use quorate_core::repository::{Directory, LOCK_EXPIRES_MS};
+use quorate_core::repository::{Directory, Role};
 use quorate_sim::{Rng, Span};
 
 use super::Op;
@@ -39,7 +39,7 @@ impl Client {
         let nonce = format!("{:08x}", rng.next_u64() >> 32);
         let (job, is_unlucky) = match op {
             _ if self.job.is_some() => return,
-            Op::OldLock => return self.put_lock(format!("collect-{nonce}")),
+            Op::StaleLock => return self.put_lock(Role::Prune.lock(&nonce)),
             Op::Backup(order) => (Job::backup(order, nonce), order.is_unlucky),
             Op::Prune { is_unlucky } => (Job::prune(nonce), is_unlucky),
         };
@@ -69,7 +69,6 @@ impl Client {
             let Some(job) = &mut self.job else { return };
             match job.step(std::mem::take(&mut self.outcome), &mut self.reports) {
                 Next::Perform(actions) => self.actions = actions,
-                Next::Sleep => self.due = now.after_ms(REFRESH_MS),
                 Next::End => self.job = None,
             }
         }
@@ -96,10 +95,9 @@ impl Client {
             return;
         }
         self.is_paused = false;
-        if let Some(job) = &mut self.job
+        if let Some(job) = &self.job
             && now >= self.refreshed.after_ms(REFRESH_MS)
         {
-            job.has_lapsed |= now >= self.refreshed.after_ms(LOCK_EXPIRES_MS / 2);
             self.refreshed = now;
             if let Some(lock) = job.held_lock() {
                 self.put_lock(lock);

@@ -16,7 +16,6 @@ const CHUNK_BYTES: usize = 32;
 pub(crate) enum Report {
     Committed(String, Manifest),
     Failed(Stop),
-    Waited,
     Expired(Vec<String>),
     Pruned(Result<Pruned, Stop>),
     Reached(&'static str),
@@ -33,7 +32,6 @@ pub(super) struct Outcome {
 pub(super) enum Next {
     /// Performs these actions, the last one first.
     Perform(Vec<Action>),
-    Sleep,
     End,
 }
 
@@ -59,7 +57,6 @@ pub(super) struct Job {
     stage: Stage,
     /// The request of a sequence that is being performed.
     asked: Option<Request>,
-    pub(super) has_lapsed: bool,
     /// The backups that existed at the start.
     earlier: Vec<String>,
     id: String,
@@ -81,7 +78,6 @@ impl Job {
             nonce,
             stage: Stage::Expiring,
             asked: None,
-            has_lapsed: false,
             earlier: Vec::new(),
             id: String::new(),
             manifest: Manifest::default(),
@@ -169,7 +165,6 @@ impl Job {
             }
             Stage::Expiring => {
                 let lock = Role::Prune.lock(&self.nonce);
-                self.has_lapsed = false;
                 self.enter(Stage::Pruning(Prune::new(&lock, 1)), vec![Action::PutLock(lock)])
             }
             _ => Next::End,
@@ -229,19 +224,14 @@ impl Job {
                 deletions(Directory::Backups, vec![self.id.clone()])
             }
             Request::Condemn(names) => names.into_iter().map(Action::PutLock).collect(),
-            Request::Delete(names) if !self.has_lapsed => deletions(Directory::Chunks, names),
-            Request::Delete(_) | Request::SyncBackups => Vec::new(),
-            Request::Wait => {
-                reports.push(Report::Waited);
-                return Next::Sleep;
-            }
+            Request::Delete(names) => deletions(Directory::Chunks, names),
+            Request::SyncBackups => Vec::new(),
         })
     }
 
     fn answer(&mut self, outcome: &Outcome, reports: &mut Vec<Report>) -> Answer {
         match (self.asked.take(), outcome.replies.last()) {
             _ if outcome.has_failed => Answer::Failed,
-            (Some(Request::Delete(_)), None) if self.has_lapsed => Answer::Lapsed,
             (Some(Request::Delete(_)), _) if outcome.was_retried => {
                 reports.push(Report::Reached("unsettled"));
                 Answer::Unsettled

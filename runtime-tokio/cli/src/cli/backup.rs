@@ -19,7 +19,7 @@ use quorate_backup::{Error, Location, Passphrase, Repository, Retention, Writer}
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use super::input;
-use super::output::{Output, Show, note};
+use super::output::{Output, Show};
 use super::signals::{listen_unless_ignored, next};
 use super::text::size;
 use progress::Progress;
@@ -223,7 +223,7 @@ async fn create(
     act_as_scheduler(data, location, &mut session).await?;
     let mut export =
         if passphrase.is_some() { BackupAsk::ExportWithSecrets } else { BackupAsk::Export };
-    let writer = Writer::create_notifying(location, passphrase, full, note).await;
+    let writer = Writer::create(location, passphrase, full).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
     session.ask(Request::Backup { ask: export.clone() }).await?;

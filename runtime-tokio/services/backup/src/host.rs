@@ -1,10 +1,7 @@
 //! Performs the requests of the sequences in `quorate_repository`.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use quorate_repository::{Answer, Directory, Request, Sequence, Step, Stop};
-use tokio::time::sleep;
 
 use crate::backend::Backend;
 use crate::envelope::{MAX_OBJECT_BYTES, Salt};
@@ -15,10 +12,6 @@ use crate::manifest::Manifest;
 use crate::repository::Repository;
 use crate::{blocking, nonce};
 
-const POLL_EVERY: Duration = Duration::from_millis(500);
-
-const WAITING: &str = "waiting for an earlier version of Quorate to finish its cleanup of the backup \
-                       location; if that was killed, this takes two minutes";
 const CHUNKS_LOST: &str = "chunks were deleted while the backup was written or paused. Earlier backups \
                            are not affected: run it again";
 
@@ -64,15 +57,13 @@ pub(crate) struct Host<'a> {
     repository: &'a Repository,
     lock: Option<&'a Lock>,
     pub(crate) draft: Option<&'a mut Draft>,
-    /// Tells the user why it waits, once.
-    pub(crate) notify: Option<fn(&str)>,
     /// The cause of the first request that has failed.
     error: Option<Error>,
 }
 
 impl<'a> Host<'a> {
     pub(crate) fn new(repository: &'a Repository, lock: Option<&'a Lock>) -> Host<'a> {
-        Host { repository, lock, draft: None, notify: None, error: None }
+        Host { repository, lock, draft: None, error: None }
     }
 
     pub(crate) async fn run<S: Sequence>(mut self, sequence: &mut S) -> Result<S::Output, Error> {
@@ -119,7 +110,6 @@ impl<'a> Host<'a> {
             }
             Request::Survey => return self.lock().survey().await.map(Answer::Listed),
             Request::Read(id) => return read(repository, &id).await,
-            Request::Delete(_) if !self.lock().is_held() => return Ok(Answer::Lapsed),
             Request::Delete(hashes) => return self.delete_chunks(&hashes).await,
             Request::Expire(names) => {
                 for name in names {
@@ -132,12 +122,6 @@ impl<'a> Host<'a> {
             Request::Withdraw => self.draft().withdraw(repository).await?,
             Request::Condemn(names) => change_all(backend, LOCKS, &names, Change::Create).await?,
             Request::Lift(names) => change_all(backend, LOCKS, &names, Change::Delete).await?,
-            Request::Wait => {
-                if let Some(notify) = self.notify.take() {
-                    notify(WAITING);
-                }
-                sleep(POLL_EVERY).await;
-            }
         }
         Ok(Answer::Done)
     }

@@ -1,10 +1,9 @@
 //! Repository locks, which announce a running backup or prune. They only avoid conflicts: see
 //! `quorate_repository`. Holders refresh their locks by rewriting them.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use quorate_repository::{LOCK_EXPIRES_MS, Role};
+use quorate_repository::Role;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -14,32 +13,21 @@ use crate::layout::{LOCKS, Object};
 use crate::nonce;
 
 const REFRESH_EVERY: Duration = Duration::from_secs(15);
-const EXPIRES_AFTER: Duration = Duration::from_millis(LOCK_EXPIRES_MS);
 
 #[derive(Debug)]
 pub(crate) struct Lock {
     backend: Backend,
     pub(crate) name: String,
-    /// When the last successful refresh began; `None` once the lock may have expired.
-    refreshed: Arc<Mutex<Option<SystemTime>>>,
     refresher: AbortOnDropHandle<()>,
 }
 
 impl Lock {
     pub(crate) async fn take(backend: &Backend, role: Role) -> Result<Lock, Error> {
         let name = role.lock(&nonce());
-        let refreshed = Arc::new(Mutex::new(Some(SystemTime::now())));
         write(backend, &name).await?;
-        let refresher =
-            tokio::spawn(refresh(backend.clone(), name.clone(), Arc::clone(&refreshed)));
+        let refresher = tokio::spawn(refresh(backend.clone(), name.clone()));
         let refresher = AbortOnDropHandle::new(refresher);
-        Ok(Lock { backend: backend.clone(), name, refreshed, refresher })
-    }
-
-    /// Returns whether the lock was refreshed so recently that no other process can consider it
-    /// expired.
-    pub(crate) fn is_held(&self) -> bool {
-        self.refreshed.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(is_recent)
+        Ok(Lock { backend: backend.clone(), name, refresher })
     }
 
     /// Rewrites the lock, and then lists all of them.
@@ -75,19 +63,10 @@ async fn write(backend: &Backend, name: &str) -> Result<(), Error> {
     backend.put(&format!("{LOCKS}/{name}"), contents).await
 }
 
-/// Returns whether a refresh is recent enough. Uses the wall clock, which keeps running while the
-/// machine is suspended.
-fn is_recent(refreshed: SystemTime) -> bool {
-    refreshed.elapsed().is_ok_and(|age| age < EXPIRES_AFTER / 2)
-}
-
-async fn refresh(backend: Backend, name: String, refreshed: Arc<Mutex<Option<SystemTime>>>) {
+async fn refresh(backend: Backend, name: String) {
     loop {
         sleep(REFRESH_EVERY).await;
-        let started = SystemTime::now();
-        if write(&backend, &name).await.is_ok() {
-            let mut refreshed = refreshed.lock().unwrap_or_else(PoisonError::into_inner);
-            *refreshed = refreshed.is_some_and(is_recent).then_some(started);
-        }
+        // A lock that expires can only make a backup fail, and the next refresh may succeed.
+        let _ = write(&backend, &name).await;
     }
 }

@@ -138,7 +138,6 @@ impl Repository {
         let postponed = match pruned {
             Pruned::All => None,
             Pruned::Busy => Some("another backup or cleanup is in progress".into()),
-            Pruned::Lapsed => Some("the repository's lock could not be renewed".into()),
             Pruned::Blocked(id) => Some(format!(
                 "the manifest of backup {id} is damaged, so no space is freed until you run \
                  `quorate backup delete LOCATION --id {id}`"

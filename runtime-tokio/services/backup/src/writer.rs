@@ -31,7 +31,6 @@ pub struct Writer {
     chunks: Arc<ChunkStore>,
     location: Option<Location>,
     lock: Option<Lock>,
-    notify: fn(&str),
     file: Option<PartialFile>,
     parts: Vec<Part>,
     /// Bytes of the current part that are not yet cut into chunks. The next three fields are that
@@ -70,10 +69,6 @@ struct ChunkStore {
 /// The hashes under which some bytes are stored, and the number of bytes that this has written.
 type Stored = (Vec<String>, u64);
 
-fn log(message: &str) {
-    tracing::warn!("{message}");
-}
-
 impl Writer {
     /// Starts a backup. Unless `full` is set, it reuses the chunks that the repository already has.
     ///
@@ -85,21 +80,6 @@ impl Writer {
         location: &Location,
         passphrase: Option<Passphrase>,
         full: bool,
-    ) -> Result<Writer, Error> {
-        Writer::create_notifying(location, passphrase, full, log).await
-    }
-
-    /// Like [`create`](Self::create), but tells `notify` and not the log why it waits.
-    ///
-    /// # Errors
-    ///
-    /// As for `create`.
-    #[doc(hidden)]
-    pub async fn create_notifying(
-        location: &Location,
-        passphrase: Option<Passphrase>,
-        full: bool,
-        notify: fn(&str),
     ) -> Result<Writer, Error> {
         let as_new = passphrase.as_ref().map_or(Ok(()), Passphrase::check_new);
         if let Location::File(path) = location {
@@ -131,12 +111,10 @@ impl Writer {
             blocking(move || folder.prepare()).await?;
         }
         let lock = Lock::take(&repository.backend, Role::Backup).await?;
-        let mut host = Host::new(&repository, Some(&lock));
-        host.notify = Some(notify);
-        let reuse = host.run(&mut Begin::new(&lock.name)).await?;
+        let reuse = Host::new(&repository, Some(&lock)).run(&mut Begin::new(&lock.name)).await?;
         let chunks = ChunkStore { repository, salt, reuse, is_full: full, seen: Mutex::default() };
         let location = Some(location.clone());
-        Ok(Writer { lock: Some(lock), location, notify, ..Writer::new(chunks) })
+        Ok(Writer { lock: Some(lock), location, ..Writer::new(chunks) })
     }
 
     /// Starts a backup in the single-file format on `output`, which may block. Error messages refer
@@ -168,7 +146,6 @@ impl Writer {
             chunks: Arc::new(chunks),
             location: None,
             lock: None,
-            notify: log,
             file: None,
             parts: Vec::new(),
             buffer: BytesMut::new(),
@@ -324,13 +301,13 @@ impl Writer {
         notes: Vec<String>,
     ) -> Result<Committed, Error> {
         assert_eq!(self.part_bytes, 0, "a part is unfinished");
-        let Writer { chunks, mut location, lock, notify, file, parts, stored_bytes, .. } = self;
+        let Writer { chunks, mut location, lock, file, parts, stored_bytes, .. } = self;
         let repository = chunks.repository.clone();
         repository.backend.sync(CHUNKS).await?;
         let manifest = Manifest { id: String::new(), origin, parts, missing, notes };
         let mut draft = Draft { manifest, salt: chunks.salt, stored_bytes: 0 };
         if let Some(lock) = lock {
-            if let Err(error) = commit_shared(&repository, &lock, &mut draft, notify).await {
+            if let Err(error) = commit_shared(&repository, &lock, &mut draft).await {
                 return Err(abandon(&repository, Some(lock), error).await);
             }
             lock.release().await;
@@ -351,12 +328,10 @@ async fn commit_shared(
     repository: &Repository,
     lock: &Lock,
     draft: &mut Draft,
-    notify: fn(&str),
 ) -> Result<(), Error> {
     let mut commit = Commit::new(&lock.name, draft.manifest.chunks().cloned().collect());
     let mut host = Host::new(repository, Some(lock));
     host.draft = Some(&mut *draft);
-    host.notify = Some(notify);
     host.run(&mut commit).await?;
     let error = if matches!(repository.backend, Backend::Folder(_)) && !lock.exists().await? {
         // Its number would not follow those of the backups that are there now.
