@@ -109,8 +109,8 @@ fn in_store(uri: &str) -> Option<(&str, String)> {
     let rest = uri.strip_prefix(PAGES)?;
     let (name, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let path = rest.split('?').next().unwrap_or_default();
-    let is_page = !name.is_empty()
-        && matches!(path, "" | "/" | "/console/session" | "/console/status" | "/page/now");
+    let is_page =
+        !name.is_empty() && matches!(path, "" | "/" | "/console/session" | "/console/status");
     is_page
         .then(|| (name, if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") }))
 }

@@ -27,18 +27,13 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 }
 
 #[test]
-fn the_addresses_of_the_status_page_lead_to_the_console() {
+fn the_root_serves_the_console_with_its_icon() {
     let node = place(&[]);
     let page = get(&node, "/?prefix=x", &[]);
     assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));
     assert_eq!(page.body, get(&node, "/console", &[]).body);
-    for file in ["/page/style.css", "/page/script.js"] {
-        let moved = get(&node, file, &[]);
-        let location = moved.header("location").unwrap().strip_prefix("..").unwrap();
-        assert!(moved.status == 307 && page.body.contains(location), "{moved:?}");
-    }
-    assert_eq!(get(&node, "/page/icon.svg", &[]).status, 200);
-    assert!(get(&node, "/page/now", &[]).body.contains("reload it"));
+    let icon = get(&node, between(&page.body, "rel=\"icon\" href=\".", "\""), &[]);
+    assert_eq!((icon.status, icon.header("content-type")), (200, Some("image/svg+xml")));
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub(super) mod status;
 use std::sync::LazyLock;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use quorate_control::protocol::Failure;
 use quorate_core::hash::Hash;
@@ -32,16 +32,12 @@ use super::problem::Problem;
 use files::FILES;
 
 const SHELL: &str = include_str!("web/index.html");
-const ICON: &str = include_str!("web/icon.svg");
 const VERSION_CHARS: usize = 16;
 /// The Content Security Policy: no resources from other origins, and no embedding in frames.
 const POLICY: &str =
     "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 const CACHE_FOREVER: &str = "max-age=31536000, immutable";
 const HTML: &str = "text/html; charset=utf-8";
-/// Replaces the heading of a status page that an earlier version has served, and that is still open.
-const RELOAD_NOTICE: &str = "<section id=\"well\" class=\"bad\" data-title=\"Outdated\">\
-    <h1>This page is no longer updating, because the node was upgraded: reload it.</h1></section>";
 
 /// The folder under which the files are served. It is named by their hash, so a browser may cache
 /// them for good, and never mixes two versions.
@@ -100,22 +96,10 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
     };
     let kind = match path.rsplit_once('.') {
         Some((_, "css")) => "text/css; charset=utf-8",
+        Some((_, "svg")) => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
     Ok(typed(*text, kind, CACHE_FOREVER))
-}
-
-pub(super) async fn icon() -> Response {
-    typed(ICON, "image/svg+xml", CACHE_FOREVER)
-}
-
-pub(super) async fn reload_notice() -> Response {
-    typed(RELOAD_NOTICE, HTML, "no-store")
-}
-
-/// Redirects from an address below `/page/` to the current version of a file.
-pub(super) fn redirect_to(file: &str) -> Redirect {
-    Redirect::temporary(&format!("..{}{file}", *FOLDER))
 }
 
 pub(super) async fn sign_in(

@@ -8,7 +8,6 @@ use crate::schemas::of;
 use crate::{console, health, metrics};
 
 const PAGE_QUERY: &[(&str, &str)] = LIST_QUERY.split_at(4).0;
-const MOVED: (&str, &str) = ("307", "`Location` has the file's current address");
 const PROBE_FAILED: (&str, &str) = ("503", "The probe has failed");
 
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -17,25 +16,6 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .handler(|| erased(console::shell))
         .query(PAGE_QUERY)
         .gives("text/html"),
-    get("/page/now", "pageNow", ReadAll)
-        .summary("Tell an open status page of an earlier version to reload")
-        .handler(|| erased(console::reload_notice))
-        .query(PAGE_QUERY)
-        .gives("text/html"),
-    get("/page/style.css", "pageStyle", Nothing)
-        .summary("Redirect to the console's stylesheet")
-        .handler(|| erased(async || console::redirect_to("console.css")))
-        .gives("text/css")
-        .statuses(&[MOVED]),
-    get("/page/script.js", "pageScript", Nothing)
-        .summary("Redirect to the console's script")
-        .handler(|| erased(async || console::redirect_to("main.js")))
-        .gives("text/javascript")
-        .statuses(&[MOVED]),
-    get("/page/icon.svg", "pageIcon", Nothing)
-        .summary("Get the console's icon")
-        .handler(|| erased(console::icon))
-        .gives("image/svg+xml"),
     get("/console", "console", Nothing)
         .summary("Get the web console")
         .handler(|| erased(console::shell))
