@@ -239,7 +239,6 @@ class Mishaps(ServersCase):
             terminal.expect(b"here")
         install(BINARY.read_bytes())
         self.settle("site", 0)
-        servers.on(1, "test ! -e /var/cache/quorate/helper")
         (servers.laptop / "js.toml").write_text(f'name = "js"\nrun = ["{require("node", "nodejs")}", "-e", "1"]')
         self.assertIn("the sandbox of quorate.service", self.refusal("deploy", "js.toml"))
         if not previous:

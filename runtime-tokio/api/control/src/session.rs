@@ -200,15 +200,6 @@ impl Session {
         })))
     }
 
-    /// Reconnects to the running node, which closes the connection after a request that it cannot
-    /// parse. Does nothing for a local session.
-    pub async fn reopen(&mut self) -> Result<(), Failure> {
-        if let Session::Remote(Remote { data, .. }) = self {
-            *self = Session::open(&data.clone(), true).await?;
-        }
-        Ok(())
-    }
-
     /// Sends a request. All of its replies must be read before the next request is sent.
     pub async fn ask(&mut self, request: Request) -> Result<(), Failure> {
         *self.changing() = request.changes();

@@ -26,7 +26,7 @@ use progress::Progress;
 use quorate_control::backup::save::{Saver, defect};
 use quorate_control::backup::{failure, increments};
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 
 pub(super) use print::status_line;
@@ -221,24 +221,13 @@ async fn create(
     check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
     act_as_scheduler(data, location, &mut session).await?;
-    let mut export =
+    let export =
         if passphrase.is_some() { BackupAsk::ExportWithSecrets } else { BackupAsk::Export };
     let writer = Writer::create(location, passphrase, full).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
-    session.ask(Request::Backup { ask: export.clone() }).await?;
-    loop {
-        let reply = match (session.next().await, std::mem::replace(&mut export, BackupAsk::Export))
-        {
-            // An older node may still be running after a package upgrade. It has no secrets.
-            (Err(Failure { code: Code::Usage, .. }), BackupAsk::ExportWithSecrets) => {
-                session.reopen().await?;
-                session.ask(Request::Backup { ask: BackupAsk::Export }).await?;
-                continue;
-            }
-            (reply, _) => reply?,
-        };
-        let Some(reply) = reply else { break };
+    session.ask(Request::Backup { ask: export }).await?;
+    while let Some(reply) = session.next().await? {
         saver.take(reply).await?;
         let (label, done, total) = saver.progress();
         progress.show(label, done, total);

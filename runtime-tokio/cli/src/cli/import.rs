@@ -5,18 +5,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_bulk::page;
 use quorate_rows::encoding::{self, Encoding};
 use quorate_rows::{Batch, End, Rows, Wanted, rows};
 
 use super::input::open;
 use super::output::{Output, note, print_failure};
 use super::progress::bar;
-use quorate_control::protocol::{
-    Code, Failure, IMPORTED, ImportedDoc, ItemDoc, RefusedDoc, Reply, Request,
-};
+use quorate_control::protocol::{Code, Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
 use quorate_control::session::Session;
-use quorate_runtime_tokio::node::read::Item;
 
 /// The arguments of `quorate import`.
 #[derive(Args, Clone, Debug)]
@@ -62,7 +58,6 @@ pub(super) async fn run(data: &Path, import: Import, output: &mut Output) -> Res
         keep_going,
         json: output.is_json(),
         batch: Batch::default(),
-        in_pages: None,
         done: ImportedDoc { dry_run, ..ImportedDoc::default() },
         refused: None,
     };
@@ -85,9 +80,6 @@ struct Importer {
     keep_going: bool,
     json: bool,
     batch: Batch,
-    /// Whether the node supports `ImportPage`; `None` until probed. An older node may still be
-    /// running during a package upgrade.
-    in_pages: Option<bool>,
     done: ImportedDoc,
     /// The number of rejected rows, and the exit code of the first.
     refused: Option<(u64, Code)>,
@@ -128,43 +120,6 @@ impl Importer {
         Ok(())
     }
 
-    /// Builds the request that imports a page of rows, in the format that the node supports.
-    async fn request(&mut self, page: Vec<u8>) -> Result<Request, Failure> {
-        let (dry_run, keep_going) = (self.done.dry_run, self.keep_going);
-        let (bytes, page) = (page.len(), Bytes::from(page));
-        let in_pages = match self.in_pages {
-            Some(is_supported) => is_supported,
-            None => self.supports_pages().await?,
-        };
-        self.in_pages = Some(in_pages);
-        if in_pages {
-            return Ok(Request::ImportPage { bytes, page, dry_run, keep_going });
-        }
-        let rows = page::read(page).expect("the page was encoded by this process");
-        let items = rows.into_iter().map(|(key, value)| {
-            let item = ItemDoc::from(Item { key: key.into(), value, conflict: false });
-            (item.key, item.value)
-        });
-        Ok(Request::Import { items: items.collect(), dry_run, keep_going })
-    }
-
-    async fn supports_pages(&mut self) -> Result<bool, Failure> {
-        let (page, dry_run, keep_going) = (Bytes::new(), true, false);
-        self.session.ask(Request::ImportPage { bytes: 0, page, dry_run, keep_going }).await?;
-        loop {
-            match self.session.next().await {
-                Ok(Some(_)) => {}
-                Ok(None) => return Ok(true),
-                // An older node rejects the request and closes the connection.
-                Err(failure) if failure.code == Code::Usage => {
-                    self.session.reopen().await?;
-                    return Ok(false);
-                }
-                Err(failure) => return Err(failure),
-            }
-        }
-    }
-
     /// Sends the current batch and waits until it is durable.
     async fn send(&mut self) -> Result<(), Failure> {
         let (page, lines) = self.batch.take();
@@ -178,7 +133,9 @@ impl Importer {
             };
             Failure::new(failure.code, format!("lines {first} to {last} {outcome}: {failure}"))
         };
-        let request = self.request(page).await.map_err(name)?;
+        let (dry_run, keep_going) = (self.done.dry_run, self.keep_going);
+        let (bytes, page) = (page.len(), Bytes::from(page));
+        let request = Request::ImportPage { bytes, page, dry_run, keep_going };
         self.session.ask(request).await.map_err(name)?;
         let mut refused: Vec<RefusedDoc> = Vec::new();
         loop {

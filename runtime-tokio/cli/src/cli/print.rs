@@ -330,9 +330,8 @@ impl Show for PeerDoc {
             // A secondary store's address has a `/ROOM` suffix after the port.
             self.address.as_deref().and_then(|address| address.split('/').next()).unwrap_or("-"),
             self.last_sync.as_deref().unwrap_or("-"),
-            // An older node reports only the traffic of the peer connection itself.
-            size(all.bytes_in.max(self.bytes_in)),
-            size(all.bytes_out.max(self.bytes_out)),
+            size(all.bytes_in),
+            size(all.bytes_out),
             bulk.map_or("-".into(), |percent| format!("{percent} %")),
         )?;
         if let dropped @ 1.. = all.dropped {

@@ -1,32 +1,6 @@
 //! Node aliases, which are shown next to ids and accepted in their place.
 
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixListener;
-
 use crate::process::TestNode;
-
-/// The running node is older than the command, as between a package upgrade and the restart.
-#[test]
-fn commands_work_with_a_node_that_predates_aliases() {
-    let test_node = TestNode::new();
-    let listener = UnixListener::bind(test_node.data.join("control.sock")).unwrap();
-    let node = std::thread::spawn(move || {
-        let answers = [
-            "{\"reply\":\"failure\",\"code\":\"usage\",\"message\":\"what?\"}",
-            "{\"reply\":\"end\"}",
-        ];
-        answers.map(|answer| {
-            let (mut command, _) = listener.accept().unwrap();
-            let mut request_line = String::new();
-            BufReader::new(&command).read_line(&mut request_line).unwrap();
-            writeln!(command, "{answer}").unwrap();
-            request_line
-        })
-    });
-    test_node.run(&["peers"]).ok();
-    let [first, second] = node.join().unwrap();
-    assert!(first.contains("names") && second.contains("peers"), "{first}{second}");
-}
 
 #[tokio::test]
 async fn an_alias_can_replace_a_node_id() {

@@ -129,11 +129,9 @@ async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), 
     }
     let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut session = ask(data, BackupAsk::Hold { file }).await?;
-    match session.next().await {
-        // An older node cannot, and removes what is left when it starts.
-        Err(Failure { code: Code::Usage, .. }) => Ok(()),
-        reply => reply.map(|_| holds.push(session)),
-    }
+    session.next().await?;
+    holds.push(session);
+    Ok(())
 }
 
 /// Lets the node restore the staged backup. Returns what is left to do, and what was left out.
@@ -219,7 +217,5 @@ pub(super) async fn run(
     let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
     let (todo, left_out) = apply(&mut session, request, progress).await?;
     left.extend(todo);
-    // An older node reports nothing.
-    let left_out = if left_out.is_empty() { &manifest.missing } else { &left_out };
-    print::restored((&manifest, &location), &scope, (&left, left_out), output)
+    print::restored((&manifest, &location), &scope, (&left, &left_out), output)
 }

@@ -14,8 +14,7 @@ use quorate_control::session::announce_changes;
 use quorate_runtime_tokio::node::stores;
 
 use super::contexts::{Server, Target};
-use super::ssh::{Channel, Destination, forward};
-use super::stand_in::{self, helper_script};
+use super::ssh::{Channel, Destination, HELPER_SCRIPT, forward};
 
 pub(super) const SOCKET_FILE: &str = "control.sock";
 /// Time that a server gets to answer before the next one is tried as well.
@@ -128,7 +127,7 @@ impl Link {
 
     /// Starts the helper on the current server.
     pub(super) fn helper(&self, arguments: &[&str]) -> Result<Channel, Failure> {
-        self.server().start(&helper_script(), arguments)
+        self.server().start(HELPER_SCRIPT, arguments)
     }
 
     /// Returns the directory that stands for a secondary store's.
@@ -145,10 +144,10 @@ impl Link {
     pub(in crate::cli) fn engine(&self) -> Result<PathBuf, Failure> {
         let server = self.server().clone();
         // Its failure is clearer than that of the socket's client.
-        server.start(&helper_script(), &["engine"])?.finish()?;
+        server.start(HELPER_SCRIPT, &["engine"])?.finish()?;
         let serve = move |mut stream: &UnixStream| {
             let requests = stream.try_clone().map_err(|it| Failure::failed(it.to_string()))?;
-            relay(&mut server.start(&helper_script(), &["engine"])?, requests, &mut stream)
+            relay(&mut server.start(HELPER_SCRIPT, &["engine"])?, requests, &mut stream)
         };
         // The client reports a connection that breaks.
         accept(&self.directory, "engine.sock", move |stream| drop(serve(stream)))
@@ -197,9 +196,7 @@ impl Link {
             }
         }
         for (index, failure) in &mut failures {
-            if servers[*index].ssh.log_in(failure)
-                || stand_in::provide(&servers[*index].ssh, failure)
-            {
+            if servers[*index].ssh.log_in(failure) {
                 match greet(&servers[*index], data) {
                     Ok(greeted) => return Ok(self.adopt(*index, greeted)),
                     Err(again) => *failure = again,
@@ -247,7 +244,7 @@ fn accept(
 /// Returns a connection to a server's node, and its processor architecture.
 fn greet(server: &Server, data: &str) -> Result<(Channel, String), Failure> {
     let arguments = ["connect", data, &person(), server.node.as_deref().unwrap_or_default()];
-    let mut channel = server.ssh.start_silently(&helper_script(), &arguments)?;
+    let mut channel = server.ssh.start_silently(HELPER_SCRIPT, &arguments)?;
     let machine = channel.line()?;
     Ok((channel, machine))
 }

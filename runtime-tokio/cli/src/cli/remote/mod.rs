@@ -9,7 +9,6 @@
 //! | [`contexts`] | which servers a command is for |
 //! | [`ssh`] | runs a script on a server, as root |
 //! | [`link`], [`helper`] | the two ends of a control connection |
-//! | `stand_in` | gives a server with an older version a helper |
 //! | [`images`], [`artifacts`], `delta` | bring a new version to the server |
 //! | [`console`] | forwards the console to the local browser |
 
@@ -22,4 +21,3 @@ pub(super) mod images;
 pub(super) mod link;
 pub(super) mod node_id;
 pub(super) mod ssh;
-mod stand_in;

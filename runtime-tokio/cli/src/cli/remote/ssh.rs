@@ -9,13 +9,14 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::str::FromStr;
 use std::{env, fmt};
 
-use quorate_control::protocol::OUTDATED;
 use quorate_control::protocol::{Code, Failure};
 use quorate_platform::sys::{self, IsTerminal};
 use serde::{Deserialize, Serialize};
 
 /// The first argument with which this binary is the helper.
 pub(in crate::cli) const HELPER: &str = "--remote-helper";
+/// The script that runs the server's binary as the helper, with the script's arguments.
+pub(super) const HELPER_SCRIPT: &str = r#"exec quorate --remote-helper "$@""#;
 /// The line after which the output is the script's. A login shell may print anything before it.
 const BEGIN: &str = "quorate-remote-begin";
 /// `sudo` drops the variable that has the server's own address.
@@ -295,8 +296,7 @@ impl Channel {
             }
             _ if has(&format!("'{HELPER}'")) => unreachable(
                 "its Quorate is too old for remote commands from this machine: upgrade it",
-            )
-            .with(OUTDATED, true),
+            ),
             Some(code) => {
                 let quoted = lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join(" ");
                 let code =
