@@ -1,125 +1,30 @@
 //! The primitive operations on a database file and on its replica's directory.
 
 mod error;
-pub(super) mod state_files;
 
 use alloc::string::String;
 
 use bytes::Bytes;
 
-use super::record::{
-    AppliedMark, Closed, Fingerprint, OfflineChange, Phase, ReplicaRecord, Stored,
-};
-use crate::{History, Position};
-use state_files::{read_state_files, write_state_files};
+use super::record::{AppliedMark, Fingerprint, Phase, ReplicaRecord, Stored};
+use crate::Position;
 
 pub use error::{DiskError, FileError, FileErrorKind, ReplicaError};
 
-/// Names a state file, in which versions 0.1 and 0.2 kept a part of the [`ReplicaRecord`]. See [`State`] for the meaning of each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "documented in `State`")]
-pub enum StateFile {
-    Applied,
-    Unsynced,
-    Reset,
-    Promised,
-    BeforeLoss,
-    Recovered,
-    Closed,
-    Lent,
-    Offline,
-    Unlogged,
-}
-
-/// The contents of a state file.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum State {
-    /// How far the file is current. Absent if a program wrote last.
-    Applied(AppliedMark),
-    /// The program's commits bypass the commit gate, and other replicas do not receive them.
-    Unsynced,
-    /// The log must be discarded. Contains the lowest fencing token to accept afterwards.
-    Reset(u64),
-    /// The lowest fencing token that the replica accepts since its last reset.
-    Promised(u64),
-    /// The history that a lost replica had, in case its file comes back.
-    BeforeLoss(History),
-    /// That history after the file has come back. The log continues it.
-    Recovered(History),
-    /// The file as it was closed.
-    Closed(Closed),
-    /// The file as it was given to a program.
-    Lent(Fingerprint),
-    /// How the file was changed while the replica was closed.
-    Offline(OfflineChange),
-    /// The program's file was found to have commits that the log is missing.
-    Unlogged {
-        /// The checksum after the log's last change.
-        from: u64,
-        /// The checksum after the file's last commit.
-        to: u64,
-    },
-}
-
-impl State {
-    /// Returns the file that stores this value.
-    #[must_use]
-    pub fn file(&self) -> StateFile {
-        match self {
-            State::Applied(_) => StateFile::Applied,
-            State::Unsynced => StateFile::Unsynced,
-            State::Reset(_) => StateFile::Reset,
-            State::Promised(_) => StateFile::Promised,
-            State::BeforeLoss(_) => StateFile::BeforeLoss,
-            State::Recovered(_) => StateFile::Recovered,
-            State::Closed(_) => StateFile::Closed,
-            State::Lent(_) => StateFile::Lent,
-            State::Offline(_) => StateFile::Offline,
-            State::Unlogged { .. } => StateFile::Unlogged,
-        }
-    }
-}
-
 /// A question that [`Disk::probe`] answers from the metadata of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Probe {
-    /// See [`Disk::has`].
-    State(StateFile),
-    /// See [`Disk::has_log`].
+    /// Whether the replica has a log.
     Log,
-    /// See [`Disk::exists`].
+    /// Whether a file exists at the database's path.
     Database,
-    /// See [`Disk::has_wal`].
+    /// Whether a WAL exists and is not empty.
     Wal,
-    /// See [`Disk::has_sentinel`].
+    /// Whether the sentinel exists and is still empty.
     Sentinel,
-    /// See [`Disk::was_written_after_close`].
+    /// Whether the file was written after SQLite last closed it. SQLite deletes the WAL after its last
+    /// write, so such a file is newer than its directory.
     WriteAfterClose,
-    /// Whether the database had another path when it was last restored or given to a program.
-    OtherPath,
-}
-
-impl From<StateFile> for Probe {
-    fn from(file: StateFile) -> Probe {
-        Probe::State(file)
-    }
-}
-
-impl Probe {
-    /// Answers with the disk's method that cannot report an error.
-    #[doc(hidden)]
-    pub fn assume<E: DiskError>(self, disk: &(impl Disk<E> + ?Sized)) -> bool {
-        match self {
-            Probe::State(file) => disk.has(file),
-            Probe::Log => disk.has_log(),
-            Probe::Database => disk.exists(),
-            Probe::Wal => disk.has_wal(),
-            Probe::Sentinel => disk.has_sentinel(),
-            Probe::WriteAfterClose => disk.was_written_after_close(),
-            Probe::OtherPath => false,
-        }
-    }
 }
 
 /// Selects the commits that [`Disk::capture`] includes.
@@ -135,91 +40,37 @@ pub enum Reach {
 ///
 /// The file is closed, open as a replica (after [`open`](Self::open) or [`take`](Self::take)), or
 /// followed (after [`follow`](Self::follow)). The caller keeps track of which.
-///
-/// A disk must implement either [`probe`](Self::probe) or all the methods that [`Probe`] refers to, because
-/// their defaults call each other.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
 pub trait Disk<E: DiskError = String> {
     /// The name of another database file: a quarantined one, or one prepared for a restore.
     type Name;
 
-    /// Answers a question, or fails if a file cannot be examined. Decisions use this method, because
-    /// those that return a plain `bool` take such a file for a missing one.
-    fn probe(&self, probe: Probe) -> Result<bool, FileError> {
-        Ok(probe.assume(self))
-    }
+    /// Answers a question. A file that cannot be examined is an error, and never counts as missing.
+    fn probe(&self, probe: Probe) -> Result<bool, FileError>;
 
-    /// Reads the replica's record. A disk that stores it in one piece falls back on [`read_state_files`].
-    fn read_record(&self) -> Result<Stored<ReplicaRecord>, E> {
-        read_state_files(self)
-    }
-    /// Replaces the record durably, and makes earlier removals durable. A disk that stores it in one piece
-    /// does so atomically, and then removes any state files.
-    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), E> {
-        write_state_files(self, record)
-    }
-    /// Reads a state file. Returns `None` if it is missing. A damaged one counts as missing, or as
-    /// the token zero.
-    fn read(&self, file: StateFile) -> Result<Option<State>, E>;
-    /// Returns whether a state file exists.
-    fn has(&self, file: StateFile) -> bool {
-        self.probe(file.into()) == Ok(true)
-    }
-    /// Replaces a state file atomically and durably, and makes earlier removals durable. A disk that has its
-    /// own [`write_record`](Self::write_record) does not need this.
-    fn write(&mut self, state: State) -> Result<(), E> {
-        Err(ReplicaError::UnsupportedStateFile(state.file()).into())
-    }
-    /// Removes a state file, if it exists. The removal is not durable yet.
-    fn remove(&mut self, file: StateFile) -> Result<(), E>;
-    /// Makes the removals of state files durable.
-    fn sync_directory(&mut self) -> Result<(), E>;
-    /// Returns whether the replica has a log.
-    fn has_log(&self) -> bool {
-        self.probe(Probe::Log) == Ok(true)
-    }
-    /// Removes the log and the fetched pages, and durably creates an empty log. A disk that keeps its record
-    /// in state files also removes those other than `keep`, and at the very end renames
-    /// [`StateFile::Reset`] to [`StateFile::Promised`].
-    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), E>;
+    /// Reads the replica's record.
+    fn read_record(&self) -> Result<Stored<ReplicaRecord>, E>;
+    /// Replaces the record atomically and durably, and makes earlier removals durable.
+    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), E>;
+    /// Removes the log and the fetched pages, and durably creates an empty log.
+    fn discard_log(&mut self) -> Result<(), E>;
 
     /// Returns the database's path, for messages.
     fn path(&self) -> String;
     /// Returns the database's path in a form that stays the same if the data directory is moved.
-    fn location(&self) -> Option<String> {
-        None
-    }
-    /// Returns whether a file exists at the database's path.
-    fn exists(&self) -> bool {
-        self.probe(Probe::Database) == Ok(true)
-    }
+    fn location(&self) -> Option<String>;
     /// Returns the fingerprint of the file at the database's path.
     fn fingerprint(&self) -> Result<Fingerprint, FileError>;
     /// Returns the checksum of the closed database, including its WAL, if it passed through one of
     /// these states.
     fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError>;
     /// Reads the closed file without its WAL, and returns the checksum over all pages, if the disk can.
-    fn checksum_at_rest(&self) -> Result<Option<u64>, FileError> {
-        Ok(None)
-    }
-    /// Returns whether a WAL exists and is not empty.
-    fn has_wal(&self) -> bool {
-        self.probe(Probe::Wal) == Ok(true)
-    }
+    fn checksum_at_rest(&self) -> Result<Option<u64>, FileError>;
     /// Moves the WAL out of the way, and removes its index.
     fn move_wal(&mut self) -> Result<(), E>;
     /// Creates the sentinel: an empty WAL index, which SQLite fills or removes when it opens the
     /// database.
     fn create_sentinel(&mut self) -> Result<(), E>;
-    /// Returns whether the sentinel exists and is still empty.
-    fn has_sentinel(&self) -> bool {
-        self.probe(Probe::Sentinel) == Ok(true)
-    }
-    /// Returns whether the file was written after SQLite last closed it. SQLite deletes the WAL
-    /// after its last write, so such a file is newer than its directory.
-    fn was_written_after_close(&self) -> bool {
-        false
-    }
     /// Removes the sentinel.
     fn remove_sentinel(&mut self) -> Result<(), E>;
     /// Creates the database's missing parent directories.
@@ -236,9 +87,7 @@ pub trait Disk<E: DiskError = String> {
     fn take(&mut self) -> Result<bool, FileError>;
     /// Like [`take`](Self::take), for the file that was followed last. It may read only the pages
     /// that the program wrote recently, and assume that the others are as they were captured.
-    fn take_captured(&mut self) -> Result<bool, FileError> {
-        self.take()
-    }
+    fn take_captured(&mut self) -> Result<bool, FileError>;
     /// Closes the file and releases its locks.
     fn release(&mut self);
     /// Returns the checksum over all pages of the replica, as last read or written.
@@ -250,23 +99,17 @@ pub trait Disk<E: DiskError = String> {
     /// Reads the whole replica, and compares each page with its checksum.
     fn verify(&mut self) -> Result<(), FileError>;
     /// Returns the length of the database file in bytes, or zero if it is unknown.
-    fn length(&self) -> u64 {
-        0
-    }
+    fn length(&self) -> u64;
     /// Lets [`follow`](Self::follow) hand the replica to a program without reading it.
-    fn skip_verification(&mut self) {}
+    fn skip_verification(&mut self);
     /// Reads the whole replica, and describes the first defect in its structure, if it has one.
     fn find_corruption(&self) -> Option<String>;
     /// Compares a bounded part of the open or followed file, from the page with this index on, with
     /// its checksums. Returns the number of bytes read, and the index at which to continue.
-    fn scrub(&mut self, _index: u64) -> Result<(u64, Option<u64>), FileError> {
-        Ok((0, None))
-    }
+    fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), FileError>;
     /// Returns whether [`open`](Self::open) or [`apply_fetched`](Self::apply_fetched) has failed
     /// because a file is damaged or unreadable, so that a retry would fail too.
-    fn has_found_damage(&self) -> bool {
-        false
-    }
+    fn has_found_damage(&self) -> bool;
     /// Writes a change's pages to the replica, without an fsync.
     fn apply(&mut self, body: &[u8]) -> Result<(), E>;
     /// Fsyncs the replica.
@@ -301,9 +144,9 @@ pub trait Disk<E: DiskError = String> {
 }
 
 /// See [`Disk::probe`].
-pub(super) fn has<E: DiskError>(disk: &impl Disk<E>, what: impl Into<Probe>) -> Result<bool, E> {
-    bug!(unreadable_file_counts_as_missing => return Ok(disk.probe(what.into()) == Ok(true)));
-    Ok(disk.probe(what.into())?)
+pub(super) fn has<E: DiskError>(disk: &impl Disk<E>, what: Probe) -> Result<bool, E> {
+    bug!(unreadable_file_counts_as_missing => return Ok(disk.probe(what) == Ok(true)));
+    Ok(disk.probe(what)?)
 }
 
 /// Returns the fingerprint of the file at the database's path, unless it is missing or damaged.

@@ -27,10 +27,7 @@ mod record;
 mod standby;
 mod status;
 
-pub use disk::state_files::{read_state_files, write_state_files};
-pub use disk::{
-    Disk, DiskError, FileError, FileErrorKind, Probe, Reach, ReplicaError, State, StateFile,
-};
+pub use disk::{Disk, DiskError, FileError, FileErrorKind, Probe, Reach, ReplicaError};
 pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;

@@ -8,8 +8,7 @@ use alloc::boxed::Box;
 
 use quorate_machine::{Machine, NodeId};
 
-use super::disk::state_files::SURVIVE_RESET;
-use super::disk::{Disk, DiskError, Probe, has};
+use super::disk::{Disk, DiskError};
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
 use super::offline::{FileFacts, change_since};
@@ -214,7 +213,7 @@ pub fn prepare<E: DiskError>(
     }
     // The phase is stored before the log is touched and left after, so an interruption repeats this.
     if record.phase == Phase::Resetting {
-        disk.discard_log(&SURVIVE_RESET)?;
+        disk.discard_log()?;
         record.phase = Phase::IN_USE;
         disk.write_record(&record)?;
     }
@@ -235,10 +234,8 @@ fn observe<E: DiskError>(
     let mut seen =
         Observed { circumstances, has_moved: false, file: FileFacts::default(), checksum: None };
     let Some(record) = record else { return Ok(seen) };
-    seen.has_moved = match record.location.as_ref().zip(disk.location()) {
-        Some((recorded, now)) => *recorded != now,
-        None => has(disk, Probe::OtherPath)?,
-    };
+    seen.has_moved =
+        record.location.as_ref().zip(disk.location()).is_some_and(|(then, now)| *then != now);
     // Otherwise a file that cannot be examined must not keep another replica's from replacing it.
     let was_lost = record.lent.is_some() && record.before_loss.is_some();
     if matches!(record.phase, Phase::Closed(..)) || record.seal.is_some() || was_lost {

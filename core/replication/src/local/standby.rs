@@ -10,28 +10,17 @@ use crate::{Position, Record};
 
 /// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no
 /// program may open the file.
-///
-/// A disk must implement [`is_standby`](Self::is_standby) or [`probe_standby`](Self::probe_standby), because
-/// their defaults call each other.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
 pub trait StandbyDisk<E: DiskError = String>: Disk<E> {
-    /// Returns whether the standby replica's directory exists.
-    fn is_standby(&self) -> bool {
-        matches!(self.probe_standby(), Ok(true))
-    }
-    /// Like [`is_standby`](Self::is_standby), but fails if the directory cannot be examined.
-    fn probe_standby(&self) -> Result<bool, E> {
-        Ok(self.is_standby())
-    }
+    /// Returns whether the standby replica's directory exists, or fails if it cannot be examined.
+    fn probe_standby(&self) -> Result<bool, E>;
     /// Durably creates the standby replica's directory, unless it exists.
     fn mark_standby(&mut self) -> Result<(), E>;
     /// Durably removes the standby replica's directory.
     fn unmark_standby(&mut self) -> Result<(), E>;
     /// Calls `replay_log` with the disk and the log of this zone's own replica, which must be
     /// closed. Does nothing if that log is missing or damaged.
-    fn replay_own_replica(&mut self) -> Result<(), E> {
-        Ok(())
-    }
+    fn replay_own_replica(&mut self) -> Result<(), E>;
     /// Durably removes the directory of this zone's own replica, which must be closed.
     fn discard_own_replica(&mut self) -> Result<(), E>;
 }

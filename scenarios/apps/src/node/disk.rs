@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{
-    Circumstances, FileError, FileErrorKind, LogCondition, Probe, State, StateFile, Stored,
+    Circumstances, FileError, FileErrorKind, LogCondition, Probe, Stored,
 };
 use quorate_core::replication::{InSync, Record};
 use quorate_sim::Rng;
@@ -28,17 +28,16 @@ const PATH: &str = "main.db";
 pub(crate) const LAST_PART: u64 = 8;
 
 /// The questions about files that an I/O error can leave unanswered. `None` asks for the standby's directory.
-const PROBES: [Option<Probe>; 7] = [
+const PROBES: [Option<Probe>; 6] = [
     None,
     Some(Probe::Log),
     Some(Probe::Database),
     Some(Probe::Wal),
     Some(Probe::Sentinel),
     Some(Probe::WriteAfterClose),
-    RECORD_PROBE,
 ];
-/// Stands for reading the replica's record, in either form.
-const RECORD_PROBE: Option<Probe> = Some(Probe::State(StateFile::Reset));
+/// The index after those of [`PROBES`], which stands for reading the replica's record.
+const RECORD_PROBE: usize = PROBES.len();
 /// Number of operations after the last error for which one of them still fails.
 const PROBE_OUTLASTS: u8 = 6;
 
@@ -66,7 +65,7 @@ pub(crate) enum FileFault {
     /// Replaces the replica's directory and its database with those of an earlier snapshot of the machine. It
     /// has the current in-sync set.
     RevertDirectory(InSync),
-    /// Damages or deletes the record, or else one of the state files.
+    /// Damages or deletes the record.
     DamageState(usize),
     Delete,
     /// Corrupts the page with this index, without changing the file's metadata.
@@ -94,8 +93,6 @@ pub(crate) struct Medium {
     pub(crate) has_bad_sectors: bool,
     /// Applying a change sometimes takes seconds, so that a file falls far behind its log.
     pub(crate) lags: bool,
-    /// Each node begins with the state files of the last release, and is upgraded at some restart.
-    pub(crate) has_state_files: bool,
     /// A file's fingerprint has its length and its schema's version. Without a length, no file is sealed.
     pub(crate) has_metadata: bool,
     /// Many commits are too large for a message.
@@ -180,8 +177,13 @@ impl SimulatedDisk {
     }
 
     fn check_probe(&self, probe: Option<Probe>) -> Result<(), FileError> {
+        self.check_lookup(|index| PROBES.get(index) == Some(&probe))
+    }
+
+    /// Fails if `has_index` accepts the index of the probe that is failing.
+    fn check_lookup(&self, has_index: impl FnOnce(usize) -> bool) -> Result<(), FileError> {
         let (index, left) = self.failing_probe;
-        match left > 0 && PROBES.get(index) == Some(&probe) {
+        match left > 0 && has_index(index) {
             true => Err(error(FileErrorKind::Io, "has an I/O error")),
             false => self.check_working(),
         }
@@ -196,14 +198,6 @@ impl SimulatedDisk {
 
     pub(crate) fn restore(&mut self, record: DiskRecord) {
         self.storage.apply(record);
-    }
-
-    /// Decides which version the node runs from now on. There is no downgrade.
-    pub(crate) fn boot(&mut self) {
-        let [own, standby] = &self.storage.directories;
-        let is_upgraded = own.record.is_some() || standby.record.is_some();
-        let is_new = own.states.is_empty() && standby.states.is_empty();
-        self.medium.has_state_files &= !is_upgraded && (is_new || self.rng.below(2) == 0);
     }
 
     /// Returns what the runtime finds out before it opens the replica.
@@ -427,15 +421,8 @@ impl SimulatedDisk {
     fn damage_state(&mut self, pick: usize) {
         if self.directory().record.is_some() {
             let left = pick.is_multiple_of(2).then_some(Stored::Damaged);
-            return self.sync(DiskRecord::Record(self.owner, Box::new(left)));
+            self.sync(DiskRecord::Record(self.owner, Box::new(left)));
         }
-        let states = &self.directory().states;
-        let Some(&file) = states.keys().nth(pick % states.len().max(1)) else { return };
-        self.sync(match file {
-            StateFile::Reset => DiskRecord::Write(self.owner, State::Reset(0)),
-            StateFile::Promised => DiskRecord::Write(self.owner, State::Promised(0)),
-            _ => DiskRecord::Remove(self.owner, file),
-        });
     }
 
     pub(crate) fn inject(&mut self, fault: FileFault) {
@@ -444,7 +431,7 @@ impl SimulatedDisk {
             (FileFault::Errors { skipped, count }, _) => {
                 self.errors = skipped..skipped.saturating_add(count);
                 let lasts = if count == 0 { 0 } else { self.errors.end + PROBE_OUTLASTS };
-                self.failing_probe = (self.rng.below(PROBES.len() as u64 + 2) as usize, lasts);
+                self.failing_probe = (self.rng.below(RECORD_PROBE as u64 + 3) as usize, lasts);
             }
             (FileFault::DamageLog, _) => self.sync(DiskRecord::DamageLog),
             (FileFault::RevertLog, _) => self.sync(DiskRecord::RevertLog),

@@ -7,7 +7,7 @@ use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime, earliest};
 use quorate_core::replication::local::{
     self, Disk, FileMode, Phase, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine,
-    ReplicaProgress, ReportFlags, StandbyDisk, StandbyFile, Status, Stored,
+    ReplicaProgress, ReportFlags, StandbyFile, Status, Stored,
 };
 use quorate_core::replication::{Command, Registered};
 use quorate_sim::Rng;
@@ -289,7 +289,7 @@ impl SimulatedDatabase {
                 self.on_closed(Err("the directory was emptied".to_owned()));
             }
         }
-        // Only a closed replica reads its log and its state files again.
+        // Only a closed replica reads its log and its record again.
         let is_open = self.open.is_some() || self.standby.is_some();
         match fault {
             FileFault::RevertLog | FileFault::DamageState(_) if is_open => {}
@@ -358,7 +358,7 @@ impl Machine for SimulatedDatabase {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         (self.cx, self.disk.rng) = (cx, Rng::new(cx.entropy));
         match input {
-            Input::Start => self.disk.boot(),
+            Input::Start => {}
             Input::Command(command) => self.on_command(command),
             Input::Message { message: DatabaseMessage::Durable(held), .. } => self.on_durable(held),
             Input::Message { from, message } => self.on_message(from, message),

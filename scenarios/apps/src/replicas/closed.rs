@@ -1,7 +1,7 @@
 //! What happens to the files of a replica after its application was stopped, its node was shut down, or
 //! its power was cut.
 
-use quorate_core::replication::local::{self, AtRest, Disk, Unfit};
+use quorate_core::replication::local::{self, AtRest, Unfit};
 use quorate_sim::{ensure, require};
 
 use super::Outcome;
@@ -215,7 +215,6 @@ fn check_scrub(world: &mut World, victim: Victim, tampering: Tampering, before: 
 fn tamper(world: &mut World, victim: Victim, tampering: Tampering) -> Outcome<Option<Verdict>> {
     let Victim { node, ending, was_primary } = victim;
     let is_closed = ending != Ending::PowerCut;
-    let has_record = !world.medium.has_state_files;
     let unknown = Verdict::Unknown { is_edited: false };
     let (fault, verdict) = match tampering {
         Tampering::Moved => {
@@ -261,10 +260,8 @@ fn tamper(world: &mut World, victim: Victim, tampering: Tampering) -> Outcome<Op
         Tampering::LogReverted if !world.is_single() => {
             (FileFault::RevertLog, Verdict::IntactOrLost)
         }
-        Tampering::RecordDamaged if has_record => {
-            (FileFault::DamageState(world.rng.below(2) as usize), unknown)
-        }
-        Tampering::Image if has_record && (is_closed || !world.is_single()) => {
+        Tampering::RecordDamaged => (FileFault::DamageState(world.rng.below(2) as usize), unknown),
+        Tampering::Image if is_closed || !world.is_single() => {
             let set = world.registry.in_sync.clone().ok_or("there is an in-sync set")?;
             // The image is that of the last clean close, if there was one.
             let is_final = ending == Ending::Stopped || is_closed && was_primary;
@@ -305,7 +302,7 @@ fn replace(world: &mut World, victim: Victim, tampering: Tampering) -> Option<Ve
             };
             world.on_disk(node, |disk| disk.overwrite_and_open(pages, is_backdated));
         }
-        Tampering::OtherPath if !was_primary || world.medium.has_state_files => return None,
+        Tampering::OtherPath if !was_primary => return None,
         Tampering::OtherPath => {
             let is_new = world.rng.one_in(3);
             world.configure(node, |it| {

@@ -49,10 +49,8 @@ pub(super) fn first_start(world: &mut World) -> Outcome {
         world.commit()?;
     }
     world.settle()?;
-    // State files cannot say that a replica is waiting for its first file.
-    let is_excused = world.is_disturbed && world.medium.has_state_files;
     let promise = "the first start declares no replica damaged";
-    ensure(is_excused || !world.nodes.iter().any(|it| it.alarms.damaged), promise, "none", "one")?;
+    ensure(!world.nodes.iter().any(|it| it.alarms.damaged), promise, "none", "one")?;
     stale.map_or(Ok(()), |stale| world.check_quarantined(other, &stale))
 }
 

@@ -39,10 +39,6 @@ struct Stopped {
 
 pub(super) fn incident(world: &mut World) -> Outcome {
     world.begin();
-    // State files have no place for a seal.
-    if world.medium.has_state_files {
-        return super::closed::incident(world);
-    }
     let node = world.any_node();
     end(world, node, Ending::Stopped)?;
     let old = world.contents(node);

@@ -5,7 +5,7 @@
 //! - It reports a change only if its file is exactly that state, and keeps it across power cuts.
 //! - It notices damage, and never releases a damaged file as the zone's database.
 
-use quorate_core::replication::local::{Disk, StandbyDisk, StandbyFile};
+use quorate_core::replication::local::{Disk, StandbyFile};
 use quorate_sim::{ensure, require};
 
 use super::Outcome;

@@ -84,10 +84,11 @@ impl World {
             is_large: rng.one_in(4),
             has_bad_sectors: rng.one_in(5),
             lags: rng.one_in(3),
-            has_state_files: rng.one_in(6),
             has_metadata: true,
             has_large_commits: false,
         };
+        // The saved seeds depend on this draw.
+        let _ = rng.one_in(6);
         let setting =
             Setting { location: Some("a"), is_outside: rng.one_in(2), is_new_application: false };
         let mut blank = SimulatedDatabase::new(false, medium);

@@ -4,7 +4,6 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use core::fmt;
 
-use super::StateFile;
 use crate::local::status::Recovery;
 
 /// The cause of a [`FileError`].
@@ -76,8 +75,6 @@ pub enum ReplicaError {
     StrayWal(String),
     /// The replica's record is damaged.
     RecordDamaged(String),
-    /// The disk cannot store this state file.
-    UnsupportedStateFile(StateFile),
     /// The file has disappeared, and the replica is now marked as lost.
     Vanished(String),
     /// The file has changed or is damaged, and the replica is now marked as lost.
@@ -132,9 +129,6 @@ impl fmt::Display for ReplicaError {
                 write!(f, "{path} had a foreign `-wal` file, which was renamed")
             }
             Self::RecordDamaged(path) => write!(f, "the record of the replica {path} is damaged"),
-            Self::UnsupportedStateFile(file) => {
-                write!(f, "this disk cannot store the state file {file:?}")
-            }
             Self::Vanished(path) => write!(f, "{path} does not exist"),
             Self::Changed(path) => write!(
                 f,

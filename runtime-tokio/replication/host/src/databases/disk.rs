@@ -9,8 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, Probe, Reach, ReplicaRecord, State, StateFile,
-    Stored, read_state_files,
+    Disk, FileError, FileErrorKind, Fingerprint, Probe, Reach, ReplicaRecord, Stored,
 };
 use quorate_database::{
     Capture, Captured, Error, Gathered, Pages, PartialChecksum, Replica, checksum_after,
@@ -21,7 +20,7 @@ use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage};
 
 use super::damage::{DamageReporter, is_damage};
 use super::errors::{DatabaseError, Result};
-use super::{mark, ownership, quarantine, record, staged};
+use super::{mark, migrate, ownership, quarantine, record, staged};
 
 /// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
 /// pages instead.
@@ -197,7 +196,6 @@ impl DatabaseDisk {
     fn look_up(&self, probe: Probe) -> io::Result<bool> {
         let modified = |path: &Path| fs::lookup(path)?.map(|it| it.modified()).transpose();
         Ok(match probe {
-            Probe::State(file) => fs::lookup(self.folder.join(record::name(file)))?.is_some(),
             Probe::Log => fs::has_contents(self.folder.join(FILE_NAME))?,
             Probe::Database => fs::lookup(&self.path)?.is_some(),
             Probe::Wal => fs::has_contents(self.beside("-wal"))?,
@@ -207,10 +205,11 @@ impl DatabaseDisk {
                 fs::lookup(self.beside("-wal"))?.is_none()
                     && modified(&self.path)? > modified(directory)?
             }
-            // The record has the location.
-            Probe::OtherPath => false,
-            other => return Err(io::Error::other(format!("{other:?} is not supported"))),
         })
+    }
+
+    fn sync_directory(&self) -> Result<()> {
+        Ok(fs::open(&self.folder).and_then(|folder| folder.sync_all())?)
     }
 
     fn beside(&self, suffix: &str) -> PathBuf {
@@ -243,10 +242,9 @@ impl Disk<DatabaseError> for DatabaseDisk {
     }
 
     fn read_record(&self) -> Result<Stored<ReplicaRecord>> {
-        let older = || read_state_files(self).map_err(io::Error::other);
         match &self.record {
             Some(record) => Ok(Stored::Intact(record.clone())),
-            None => Ok(record::read(&self.folder, older)?),
+            None => Ok(record::read(&self.folder)?),
         }
     }
 
@@ -256,7 +254,7 @@ impl Disk<DatabaseError> for DatabaseDisk {
         let contents = record::encode(record)?;
         mark::replace(&self.folder, record::FILE, &contents)?;
         if !self.is_migrated {
-            record::remove_state_files(&self.folder)?;
+            migrate::remove_state_files(&self.folder)?;
             self.sync_directory()?;
             self.is_migrated = true;
         }
@@ -264,19 +262,7 @@ impl Disk<DatabaseError> for DatabaseDisk {
         Ok(())
     }
 
-    fn read(&self, file: StateFile) -> Result<Option<State>> {
-        Ok(record::read_state_file(&self.folder, file)?)
-    }
-
-    fn remove(&mut self, file: StateFile) -> Result<()> {
-        Ok(mark::remove(&self.folder.join(record::name(file)))?)
-    }
-
-    fn sync_directory(&mut self) -> Result<()> {
-        Ok(fs::open(&self.folder).and_then(|folder| folder.sync_all())?)
-    }
-
-    fn discard_log(&mut self, _: &[StateFile]) -> Result<()> {
+    fn discard_log(&mut self) -> Result<()> {
         for file in fs::read_dir(&self.folder)? {
             let file = file?;
             if [record::FILE, mark::OWNERSHIP, mark::CREATED]

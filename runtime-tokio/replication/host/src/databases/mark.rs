@@ -27,12 +27,12 @@ pub(super) const UNSYNCED_WARNING: &str = "the latest commits were replicated, b
      system cannot intercept commits (`quorate app logs` reports that), and with a 32-bit program \
      or one that the node may not inspect, unless that program sets `PRAGMA synchronous=FULL`";
 
-pub(super) fn json<T: DeserializeOwned>(text: &str) -> Option<T> {
+fn json<T: DeserializeOwned>(text: &str) -> Option<T> {
     serde_json::from_str(text).ok()
 }
 
-/// Returns the line that follows `text`: the bits of its checksum as spaces and tabs, which earlier
-/// versions skip.
+/// Returns the line that follows `text`: the bits of its checksum as spaces and tabs. The files of
+/// version 0.3.0 have this form, and those of earlier versions have no such line.
 fn checksum_line(text: &str) -> String {
     let hash = blake3::hash(text.as_bytes());
     let bits = hash.as_bytes()[..4].iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1));

@@ -8,7 +8,7 @@
 //! - `host`: the machine's records and events. Each replica has its own host, record log, and
 //!   endpoint behind the node's listener.
 //! - `file`: the database file, accessed only by a dedicated thread; `disk`, `record`, `mark`: the
-//!   primitive operations on it and on its replica's directory.
+//!   primitive operations on it and on its replica's directory; `migrate`: that directory's former format.
 //! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
 //!   the node publishes for its replica.
 //! - `errors`: why an operation fails.
@@ -41,6 +41,7 @@ mod host;
 mod job;
 pub(crate) mod log_check;
 mod mark;
+mod migrate;
 pub mod migration;
 mod opening;
 pub mod ownership;

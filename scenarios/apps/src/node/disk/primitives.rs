@@ -4,8 +4,7 @@ use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
     Disk, FileError, FileErrorKind, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Probe, Reach,
-    ReplicaRecord, StandbyDisk, State, StateFile, Stored, read_state_files, replay_log,
-    write_state_files,
+    ReplicaRecord, StandbyDisk, Stored, replay_log,
 };
 use quorate_core::replication::quarantine::{Added, MAX_DATABASES, select_pruned};
 
@@ -16,6 +15,22 @@ use super::{Handle, LAST_PART, PATH, RECORD_PROBE, SimulatedDisk, error};
 const LARGE_EVERY: u64 = 40;
 
 impl SimulatedDisk {
+    pub(crate) fn has_log(&self) -> bool {
+        self.directory().log.is_some()
+    }
+
+    pub(crate) fn has_wal(&self) -> bool {
+        self.file().is_ok_and(|file| !file.wal.is_empty())
+    }
+
+    pub(crate) fn has_sentinel(&self) -> bool {
+        self.file().is_ok_and(|file| file.has_sentinel)
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.storage.is_standby
+    }
+
     fn file(&self) -> Result<&File, FileError> {
         self.storage.file.as_ref().ok_or_else(|| error(FileErrorKind::Missing, "does not exist"))
     }
@@ -62,73 +77,39 @@ impl Disk for SimulatedDisk {
     type Name = Pages;
 
     fn probe(&self, probe: Probe) -> Result<bool, FileError> {
-        self.check_probe(Some(probe)).map(|()| probe.assume(self))
+        self.check_probe(Some(probe))?;
+        Ok(match probe {
+            Probe::Log => self.has_log(),
+            Probe::Database => self.storage.file.is_some(),
+            Probe::Wal => self.has_wal(),
+            Probe::Sentinel => self.has_sentinel(),
+            Probe::WriteAfterClose => {
+                self.file().is_ok_and(|file| file.is_overwritten && file.wal.is_empty())
+            }
+        })
     }
 
     fn read_record(&self) -> Result<Stored<ReplicaRecord>, String> {
-        self.check_probe(RECORD_PROBE)?;
-        self.directory().record.clone().map_or_else(|| read_state_files(self), Ok)
+        self.check_lookup(|index| index == RECORD_PROBE)?;
+        Ok(self.directory().record.clone().unwrap_or(Stored::Missing))
     }
 
     fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), String> {
-        if self.medium.has_state_files {
-            return write_state_files(self, record);
-        }
         self.io()?;
         self.sync(DiskRecord::Record(self.owner, Box::new(Some(Stored::Intact(record.clone())))));
-        let migrated: Vec<StateFile> = self.directory().states.keys().copied().collect();
-        migrated.into_iter().try_for_each(|file| self.remove(file))?;
-        // The fsync of the directory can fail after the rename.
-        self.sync_directory()
-    }
-
-    fn read(&self, file: StateFile) -> Result<Option<State>, String> {
-        self.check_probe(Some(file.into()))?;
-        Ok(self.directory().states.get(&file).cloned())
-    }
-
-    fn has(&self, file: StateFile) -> bool {
-        self.directory().states.contains_key(&file)
-    }
-
-    fn write(&mut self, state: State) -> Result<(), String> {
-        self.io()?;
-        self.sync(DiskRecord::Write(self.owner, state));
         // The fsync of the directory can fail after the rename.
         Ok(self.io()?)
     }
 
-    fn remove(&mut self, file: StateFile) -> Result<(), String> {
+    fn discard_log(&mut self) -> Result<(), String> {
         self.io()?;
-        if self.has(file) {
-            self.remove_lazily(DiskRecord::Remove(self.owner, file));
-        }
-        Ok(())
-    }
-
-    fn sync_directory(&mut self) -> Result<(), String> {
-        self.io()?;
-        self.sync_removals();
-        Ok(())
-    }
-
-    fn has_log(&self) -> bool {
-        self.directory().log.is_some()
-    }
-
-    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
-        self.io()?;
-        let reset = self.read(StateFile::Reset)?;
+        // The listing of the directory can fail too.
+        self.check_working()?;
         let (directory, owner) = (self.directory(), self.owner);
-        let states = directory.states.keys().filter(|file| !keep.contains(file));
-        let states = states.map(|file| DiskRecord::Remove(owner, *file));
         let fetched = directory.fetched.keys().map(|sum| DiskRecord::Fetched(owner, *sum, None));
-        let removals: Vec<_> = states.chain(fetched).chain([DiskRecord::RemoveLog]).collect();
+        let removals: Vec<_> = fetched.chain([DiskRecord::RemoveLog]).collect();
         removals.into_iter().for_each(|removal| self.remove_lazily(removal));
         self.sync(DiskRecord::CreateLog);
-        if let Some(State::Reset(token)) = reset {
-            self.sync(DiskRecord::FinishReset(token));
-        }
         Ok(())
     }
 
@@ -138,10 +119,6 @@ impl Disk for SimulatedDisk {
 
     fn location(&self) -> Option<String> {
         self.setting.location.map(str::to_owned)
-    }
-
-    fn exists(&self) -> bool {
-        self.storage.file.is_some()
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
@@ -164,10 +141,6 @@ impl Disk for SimulatedDisk {
         Ok(Some(self.file()?.pages.checksum()))
     }
 
-    fn has_wal(&self) -> bool {
-        self.file().is_ok_and(|file| !file.wal.is_empty())
-    }
-
     fn move_wal(&mut self) -> Result<(), String> {
         self.io()?;
         self.modify(|file| file.wal.clear());
@@ -178,14 +151,6 @@ impl Disk for SimulatedDisk {
         self.io()?;
         self.modify(|file| (file.has_sentinel, file.is_overwritten) = (true, false));
         Ok(())
-    }
-
-    fn has_sentinel(&self) -> bool {
-        self.file().is_ok_and(|file| file.has_sentinel)
-    }
-
-    fn was_written_after_close(&self) -> bool {
-        self.file().is_ok_and(|file| file.is_overwritten && file.wal.is_empty())
     }
 
     fn remove_sentinel(&mut self) -> Result<(), String> {
@@ -213,7 +178,7 @@ impl Disk for SimulatedDisk {
         self.has_found_damage = false;
         self.io()?;
         self.check_unlocked()?;
-        if page_size > 0 && self.exists() {
+        if page_size > 0 && self.storage.file.is_some() {
             self.read_file().inspect_err(|_| self.has_found_damage = true)?;
         } else {
             self.relink(Some(Pages::default()));
@@ -407,10 +372,6 @@ impl Disk for SimulatedDisk {
 }
 
 impl StandbyDisk for SimulatedDisk {
-    fn is_standby(&self) -> bool {
-        self.storage.is_standby
-    }
-
     fn probe_standby(&self) -> Result<bool, String> {
         self.check_probe(None)?;
         Ok(self.is_standby())

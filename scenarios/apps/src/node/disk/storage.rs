@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_core::machine::sorted::SortedMap;
-use quorate_core::replication::local::{Phase, ReplicaRecord, State, StateFile, Stored};
+use quorate_core::replication::local::{Phase, ReplicaRecord, Stored};
 use quorate_core::replication::{InSync, Record};
 
 use super::pages::{Delta, Page, Pages};
@@ -65,8 +65,6 @@ pub(crate) enum Owner {
 pub(super) struct Directory {
     /// `None` if it is missing.
     pub(super) record: Option<Stored<ReplicaRecord>>,
-    /// The state files of the last release.
-    pub(super) states: SortedMap<StateFile, State>,
     /// If the directory is marked as a copy, the in-sync set at that time.
     pub(super) copied: Option<InSync>,
     /// The number of the last change and the pages, by resulting checksum.
@@ -84,9 +82,8 @@ impl Directory {
     /// Goes back to the backup of the log, if the database shows that it is outdated. Otherwise no
     /// replica could tell, as when its whole disk is rolled back.
     fn revert_log(&mut self) {
-        let mark = match (&self.record, self.states.get(&StateFile::Applied)) {
-            (Some(Stored::Intact(record)), _) => record.phase.mark(),
-            (_, Some(State::Applied(mark))) => Some(*mark),
+        let mark = match &self.record {
+            Some(Stored::Intact(record)) => record.phase.mark(),
             _ => None,
         };
         let reached = mark.map_or(self.next_position / 2, |it| it.applied);
@@ -107,11 +104,7 @@ pub(crate) enum DiskRecord {
     /// Puts the machine's last snapshot back, and marks the directory as a copy.
     RevertDirectory(InSync),
     UnmarkCopy,
-    Write(Owner, State),
-    Remove(Owner, StateFile),
     Fetched(Owner, u64, Option<(u64, Delta)>),
-    /// Renames the request for a reset, which contains this token.
-    FinishReset(u64),
     CreateLog,
     Append(Record),
     Forget(Vec<u64>),
@@ -185,21 +178,11 @@ impl Storage {
             }
             DiskRecord::RevertDirectory(set) => self.revert_directory(set),
             DiskRecord::UnmarkCopy => own.copied = None,
-            DiskRecord::Write(owner, state) => {
-                directories[owner as usize].states.insert(state.file(), state);
-            }
-            DiskRecord::Remove(owner, file) => {
-                directories[owner as usize].states.remove(&file);
-            }
             DiskRecord::Fetched(owner, checksum, Some(pages)) => {
                 directories[owner as usize].fetched.insert(checksum, pages);
             }
             DiskRecord::Fetched(owner, checksum, None) => {
                 directories[owner as usize].fetched.remove(&checksum);
-            }
-            DiskRecord::FinishReset(token) => {
-                own.states.remove(&StateFile::Reset);
-                own.states.insert(StateFile::Promised, State::Promised(token));
             }
             DiskRecord::CreateLog => {
                 (own.log, own.next_position) = (Some(SortedMap::new()), 0);

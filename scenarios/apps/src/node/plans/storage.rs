@@ -14,10 +14,10 @@ const REPAIRS_EVERY: u64 = 8;
 /// One seed in this many has a takeover by a damaged replica instead.
 const TAKEOVERS_EVERY: u64 = 16;
 
-/// Returns an ordinary disk, one that lags, or one that the last release has written.
+/// Returns an ordinary disk, or one that lags.
 pub(super) fn medium(seed: u64) -> Medium {
     let rng = &mut Rng::stream(seed, "medium", 0);
-    Medium { lags: rng.one_in(3), has_state_files: rng.one_in(4), ..Medium::default() }
+    Medium { lags: rng.one_in(3), ..Medium::default() }
 }
 
 pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {

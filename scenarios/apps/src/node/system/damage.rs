@@ -32,7 +32,7 @@ pub(crate) enum Damage {
     OlderLog,
     /// The node's directory is restored from a snapshot of its machine.
     OlderDirectory,
-    /// The replica's record, or one of its state files, fails its checksum or is deleted.
+    /// The replica's record fails its checksum or is deleted.
     StateFile(usize),
     /// The disk completes nothing for this many milliseconds, or until the node restarts.
     Hang(u64),
@@ -175,9 +175,7 @@ impl Deployment {
         let is_victim = self.zones[self.sites.zone_of(node)].victim == Some(node);
         // An error can keep a rebuilt replica from replacing its outdated file.
         let is_affected = is_victim || self.tampered.contains(&node) || self.flaky.contains(&node);
-        // State files cannot tell that a replica's first state was still waiting for its file.
-        let is_old = self.sites.medium.has_state_files;
-        match is_affected || is_old || self.has_unmounted || self.has_lost_all {
+        match is_affected || self.has_unmounted || self.has_lost_all {
             true => Ok(()),
             false => {
                 Err("a replica that nobody has touched must not be lost or damaged".to_owned())
