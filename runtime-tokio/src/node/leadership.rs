@@ -22,7 +22,7 @@
 //! in time even if no message arrives, the process was paused, or the machine was suspended: the
 //! clock [includes suspended time](crate::clock). That still cannot stop an operation that has
 //! already started. Writes that carry the [fencing token](Guard::token) are safe even then: the
-//! registry rejects a stale token ([`Given::fence`](super::cluster::Given)), and an external store
+//! registry rejects a stale token ([`WriteOptions::fence`](super::cluster::WriteOptions)), and an external store
 //! can do so with a [`Watermark`](super::lock::Watermark).
 
 use std::future::poll_fn;

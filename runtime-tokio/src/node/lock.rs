@@ -4,7 +4,7 @@
 //!
 //! **Fencing tokens.** No distributed lock can prevent a holder that was paused, or whose packets
 //! were delayed, from acting after its lease has expired. The system that receives the operation
-//! must reject it. The registry does that for a write with a [fence](super::cluster::Given). An
+//! must reject it. The registry does that for a write with a [fence](super::cluster::WriteOptions). An
 //! external store keeps a [`Watermark`] for each lock: the highest token that it has seen.
 //! (Kleppmann, *How to do distributed locking*, 2016.)
 

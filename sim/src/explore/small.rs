@@ -33,7 +33,7 @@
 //! ```
 //! use core::hash::Hash;
 //! use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
-//! use quorate_sim::GO_ON;
+//! use quorate_sim::CONTINUE;
 //! use quorate_sim::explore::small::{Bounds, Small, State, explore};
 //! use quorate_sim::trace::TraceHasher;
 //!
@@ -71,9 +71,9 @@
 //!     }
 //! }
 //!
-//! let calm = explore(&Pair, Bounds::default(), |_| GO_ON);
+//! let calm = explore(&Pair, Bounds::default(), |_| CONTINUE);
 //! assert_eq!((calm.states, calm.violation), (3, None)); // not sent, in flight, delivered
-//! let twice = explore(&Pair, Bounds { duplicates: 1, ..Bounds::default() }, |_| GO_ON);
+//! let twice = explore(&Pair, Bounds { duplicates: 1, ..Bounds::default() }, |_| CONTINUE);
 //! assert_eq!(twice.violation.unwrap().path.len(), 3);
 //! ```
 
