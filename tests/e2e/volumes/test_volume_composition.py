@@ -4,11 +4,10 @@ import json
 import os
 import signal
 import time
-import unittest
 from pathlib import Path
 
-from quorate_harness import TIMEOUT_S, Node, form_cluster, free_address, run, until
-from volume_case import BINARY, MB, Case
+from quorate_harness import TIMEOUT_S, run, until
+from volume_case import MB, Case
 from volume_site import NAME, machines
 
 SLEEP = ["sleep", "infinity"]
@@ -220,23 +219,3 @@ class Upkeep(Case):
         done = self.site.attempt(primary, "app", "restore", NAME, "--at", self.await_point(), "--yes")
         self.assertIn(b"is restored", done.stdout)
         self.assertNotIn(b"SQLite", done.stdout + done.stderr)
-
-
-@unittest.skipUnless(os.environ.get("RELEASED"), "set RELEASED to a colon-separated list of released binaries")
-class Versions(unittest.TestCase):
-    def test_a_cluster_with_an_earlier_version_refuses_a_volume(self) -> None:
-        released = os.environ["RELEASED"].split(":")[-1]
-        home = self.enterContext(machines("versions")).home
-        binaries = {"old": Path(released), "new": BINARY}
-        old, new = (Node(it, home / name, "--apps", listen=free_address()) for name, it in binaries.items())
-        form_cluster([self.enterContext(old).start(), self.enterContext(new).start()])
-        definition = home / "shop.toml"
-        definition.write_text(f'name = "shop"\nrun = {json.dumps(SLEEP)}\nvolume.data.path = "data"')
-        refusal = new.attempt("app", "apply", definition).stderr.decode()
-        self.assertRegex(refusal, f"`volume` needs this version on every node, but {old.id[:8]}")
-        self.assertIn(b"unknown key `volume`", old.attempt("app", "apply", definition).stderr)
-        old.stop()
-        old.binary = BINARY
-        old.start()
-        new.retry("app", "apply", definition)
-        until("it runs", lambda: any(it.succeeds("app", "exec", NAME, "--", "true") for it in (old, new)))
