@@ -310,6 +310,7 @@ impl System for Mesh {
         let mut node = Node::new(config);
         if self.beside.is_some() {
             node.configure_cluster(colocated_cluster::config(number));
+            node.rise_on_request();
         }
         let few = self.few.filter(|_| !self.older.contains(&number));
         if let Some((small, speakers)) = few {

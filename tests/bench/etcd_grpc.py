@@ -164,7 +164,6 @@ def start_quorate(binary: str, directories: list[Path], quota_mb: int, stack: Ex
     quorate(nodes[0], "cluster", "init")
     for node in nodes[1:]:
         join(nodes[0], node)
-    quorate(nodes[0], "cluster", "upgrade")
     quorate(nodes[0], "reg", "limits", "--quota", f"{quota_mb}MiB")
     return nodes
 

@@ -45,7 +45,6 @@ def measure(mode: str, options: argparse.Namespace) -> Run:
     with tempfile.TemporaryDirectory() as home, QuorateServer(options.binary, Path(home, "node"), address) as node:
         node.start("--scrub-rate", "off")
         quorate(node, "cluster", "init")
-        quorate(node, "cluster", "upgrade")
         node.run("put", "ballast", "-", input=os.urandom(options.megabytes * 10**6))
         node.stop()
         os.sync()

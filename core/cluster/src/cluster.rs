@@ -200,8 +200,8 @@ pub struct Cluster {
     started: bool,
     /// The id of this node's cluster, or `None` if it is in no cluster.
     id: Option<ClusterId>,
-    /// Request id of the command that created the cluster. It is answered when this node becomes
-    /// leader.
+    /// Request id of the command that created the cluster. It is answered when this node leads,
+    /// and has raised the feature level.
     init_request: Option<u64>,
     /// The log index at which this node became a member.
     since: u64,
@@ -212,6 +212,8 @@ pub struct Cluster {
     halted: Option<Halt>,
     /// The highest feature level that this node supports.
     supported: Level,
+    /// Whether this node, as the leader, raises the level once every member supports a higher one.
+    rises: bool,
     /// The number of the cluster's feature level. After a restart it is known before the registry has caught up.
     level: u8,
     /// The highest level that each linked peer supports.
@@ -312,6 +314,7 @@ impl Cluster {
             former: Vec::new(),
             halted: None,
             supported: Level::LATEST,
+            rises: true,
             level: Level::V1.number(),
             peer_levels: SortedMap::new(),
             last_levels: SortedMap::new(),
@@ -481,8 +484,6 @@ impl Cluster {
         let mut within = LogEffects {
             cluster,
             me: step.cx.me,
-            level: self.level,
-            peer_levels: &self.peer_levels,
             extended: &self.resilience.peers,
             fx: &mut *step.fx,
             bus: &mut step.bus,

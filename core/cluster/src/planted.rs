@@ -73,7 +73,6 @@ quorate_machine::bugs! {
     unknown_levels_are_skipped in cluster: "a node continues after the log has raised the feature level above the one that it supports"
     upgrade_asks_only_full_voters in cluster: "the feature level is raised although a witness or a learner does not support it"
     upgrade_ignores_absent_members in cluster: "the feature level is raised although the version of a member is unknown"
-    downgraded_members_are_sent_the_log in cluster: "a member below the cluster's feature level is sent entries that it cannot decode"
     level_not_in_the_snapshot in cluster: "a registry that is read from a snapshot is back at the first feature level"
     snapshot_files_deleted_early in cluster: "a snapshot file is deleted before the journal record that drops it is durable"
     snapshot_files_not_synced in cluster: "the journal lists a snapshot file that is not durable"

@@ -31,6 +31,11 @@ impl Node {
         self.children.handshake.advertise(feature::CLUSTER_EXTENSIONS);
     }
 
+    /// See [`Cluster::rising_on_request`](cluster::Cluster::rising_on_request).
+    pub fn rise_on_request(&mut self) {
+        self.children.cluster = self.children.cluster.clone().rising_on_request();
+    }
+
     /// Notifies the cluster of a new link, and of the feature level that the peer advertised in its
     /// handshake.
     pub(super) fn cluster_link_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {

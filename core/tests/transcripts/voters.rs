@@ -18,7 +18,7 @@ impl Host for Voters {
     type Machine = Cluster;
 
     fn machine(&self, _: usize, _: &[Identity]) -> Cluster {
-        Cluster::new(self.0)
+        Cluster::new(self.0).rising_on_request()
     }
 
     fn serve(stage: &mut Stage<Voters>, n: usize, event: Event) {

@@ -160,7 +160,6 @@ async fn an_etcd_client_shares_keys_with_the_command_line() {
     let is_listening = || std::net::TcpStream::connect(&address).is_ok();
     until("the listener starts", is_listening, |is_listening| *is_listening).await;
     succeed("cluster init").await;
-    succeed("cluster upgrade").await;
     succeed("reg put colour green").await;
 
     let target = Target { members: vec![address], ..Target::default() };

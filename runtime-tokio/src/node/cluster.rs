@@ -65,7 +65,6 @@ pub use ranges::{KvError, RangeWatch, Replica, Usage};
 pub use registry::{
     Deleted, List, Page, Renewed, SteppedDown, Txn, TxnDone, WriteOptions, Written,
 };
-pub use upgrade::UpgradeError;
 
 /// Default timeout of a request. It is [adaptive](Cluster::with_adaptive_timeout).
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,15 +158,6 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Refused`] with the cluster's error, or [`ClusterError::Stopped`].
     pub async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
-        match self.request_once(request.clone()).await {
-            Err(error) if self.has_made_room_for(&request, &error).await => {
-                self.request_once(request).await
-            }
-            result => result,
-        }
-    }
-
-    async fn request_once(&self, request: Request) -> Result<Reply, ClusterError> {
         let span = trace::child(span_name(&request));
         let receiver = self.enqueue(request, self.timeout_ms(), span.as_ref()).await?;
         let result = receiver.await.map_err(|_| ClusterError::Stopped)?;

@@ -110,7 +110,6 @@ pub const CASUAL: &[&str] = &[
     "join-token list",
     "join-token revoke 00000000",
     "cluster init",
-    "cluster upgrade",
     "cluster recover",
     "cluster status",
     "status",

@@ -154,8 +154,6 @@ async fn delete(world: &World, host: Host, choice: usize) {
 pub async fn check_etcd(world: &World) {
     for host in CLUSTER {
         insist(async || {
-            // Below feature level 3, the listener refuses requests and names this command.
-            world.run(host, "cluster upgrade").await;
             let expected = list_registry(world, host, "--timeout 5s").await.ok_or("`reg list` must succeed")?.len();
             let range = json!({ "key": etcd::encode(PREFIX), "range_end": etcd::encode(&format!("{PREFIX}~")) });
             let response = etcd::call(host, "kv/range", range).await;

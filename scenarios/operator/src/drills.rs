@@ -126,7 +126,6 @@ async fn lose_founder(world: &World, host: Host) {
 }
 
 async fn restore_everything(world: &World, origin: Host, has_limits: bool) {
-    world.must(origin, "cluster upgrade").await;
     if has_limits {
         world.must(origin, "reg limits --quota 64MiB").await;
     }

@@ -229,6 +229,7 @@ impl System for ForcedRecovery {
             compact_entries: 40,
             keep_entries: 10,
         })
+        .rising_on_request()
     }
 
     fn op(&mut self, _: usize, deed: RecoveryOp, cx: &mut HostCx<'_, Self>) {

@@ -239,7 +239,7 @@ impl System for Hazards {
 
     fn boot(&self, node: usize) -> Process {
         let config = Config { compact_entries: 30, keep_entries: 5, ..Config::default() };
-        let mut cluster = Cluster::new(config);
+        let mut cluster = Cluster::new(config).rising_on_request();
         if self.storage[node].is_suspect {
             cluster.stand_aside();
         }

@@ -74,7 +74,7 @@ impl ClusterNode {
     #[must_use]
     pub fn new(config: cluster::Config, min_records: u64) -> ClusterNode {
         ClusterNode {
-            cluster: Cluster::new(config),
+            cluster: Cluster::new(config).rising_on_request(),
             seen: ClusterChecker::new(config),
             contenders: Vec::new(),
             waiting: SortedMap::new(),

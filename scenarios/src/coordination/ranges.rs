@@ -409,7 +409,10 @@ impl System for Ranges {
     fn boot(&self, node: usize) -> Process {
         let timing = Timing { heartbeat_us: 60_000, election_us: 300_000 };
         let config = Config { timing, priority: 0, compact_entries: 12, keep_entries: 3 };
-        Process { cluster: Cluster::new(config), disk: self.disks[node].clone() }
+        Process {
+            cluster: Cluster::new(config).rising_on_request(),
+            disk: self.disks[node].clone(),
+        }
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {

@@ -171,7 +171,10 @@ impl System for Restore {
     fn boot(&self, node: usize) -> Process {
         let timing = Timing { heartbeat_us: 60_000, election_us: 300_000 };
         let config = Config { timing, priority: 0, compact_entries: 20, keep_entries: 5 };
-        Process { cluster: Cluster::new(config), disk: self.disks[node].clone() }
+        Process {
+            cluster: Cluster::new(config).rising_on_request(),
+            disk: self.disks[node].clone(),
+        }
     }
 
     fn crashed(&mut self, node: usize, _: Loss, cx: &mut HostCx<'_, Self>) {

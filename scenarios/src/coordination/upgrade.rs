@@ -1,11 +1,10 @@
-//! A rolling upgrade: nodes of two versions in one cluster, binaries swapped in both directions at
-//! any time, and an operator who keeps trying to raise the feature level and to add a node.
+//! A rolling upgrade: an old version founds a cluster, its nodes are upgraded one by one, and an
+//! operator keeps trying to add a node.
 //!
-//! Properties: until a leader proposes the new level, an old version can read every record and
-//! message. A leader proposes it only if every member has advertised support, and then adds no node
-//! that has not. An old version never applies the entry that raises the level, and cannot start on
-//! the journal of a node that has. Every member keeps the level through restarts and snapshots. At
-//! the end all nodes run the new version at the new level, with every acknowledged write.
+//! Properties: a leader proposes a new level only if every member has advertised support, and then
+//! adds no node that has not. No node halts. Every member keeps the level through restarts and
+//! snapshots. At the end all nodes run the new version at the new level, which nobody has asked
+//! for, with every acknowledged write.
 
 mod process;
 
@@ -20,11 +19,11 @@ use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, Span, System, View, ms, sec
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
-use process::{Process, is_new_record};
+use process::Process;
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Upgrade;
-    cluster_upgrade "nodes are upgraded and downgraded while an operator raises the feature level"
-        ["rolled back", "outdated member", "unreachable member", "old node refused", "old version locked out"];
+    cluster_upgrade "nodes are upgraded one by one, and the feature level rises by itself"
+        ["upgraded leader waits", "old node refused"];
 };
 
 /// Three voters, a witness or learner, and one node that is added late.
@@ -38,20 +37,17 @@ pub(crate) enum Op {
     Write,
     /// Founds the cluster, or adds the next node that is missing.
     Grow,
-    /// Replaces the binary, with effect from the next start.
-    Install { old: bool },
-    /// Asks to raise the feature level.
-    Raise,
+    /// Installs the new binary, with effect from the next start.
+    Install,
 }
 
 /// The cluster under test.
 #[derive(Clone, Debug)]
 pub(crate) struct Upgrade {
-    /// Which nodes have the old binary installed, and which have run the new one.
+    /// Which nodes have the old binary installed.
     old: [bool; NODES],
-    ran_new: [bool; NODES],
     seats: [Seat; NODES],
-    /// The level to which the operator raises the cluster.
+    /// The level that the new version supports.
     target: Level,
     /// The last node is not added before this time.
     late: SimTime,
@@ -103,8 +99,8 @@ impl Upgrade {
         covered.into_iter().for_each(|at| cx.forget(at));
         let view = cx.view();
         let raised = view.machine(cx.node()).is_some_and(|it| it.cluster.levels().cluster > 1);
-        if raised && !view.log(cx.node()).iter().any(|(_, record)| is_new_record(record)) {
-            cx.fail("once the feature level is raised an old version must be locked out, but it could start on this journal");
+        if raised && !view.log(cx.node()).iter().any(|(_, it)| matches!(it, Record::Level(_))) {
+            cx.fail("a raised feature level must be recorded after each snapshot, but this journal lacks it");
         }
     }
 
@@ -120,9 +116,6 @@ impl Upgrade {
         match self.raised_at {
             None if level > 1 => Err(
                 "the feature level may rise only through a committed entry, but it rose without one",
-            ),
-            Some(index) if applied >= index && process.is_old => Err(
-                "an old version must halt before the entry that raises the feature level, but it applied that entry",
             ),
             Some(index) if applied >= index => {
                 let is_retained =
@@ -147,7 +140,7 @@ impl System for Upgrade {
     fn boot(&self, node: usize) -> Process {
         let timing = Timing { heartbeat_us: 60_000, election_us: 300_000 };
         let config = Config { timing, priority: 0, compact_entries: 20, keep_entries: 5 };
-        Process::new(config, self.old[node])
+        Process::new(config, if self.old[node] { Level::V1 } else { self.target })
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
@@ -159,27 +152,15 @@ impl System for Upgrade {
                 self.ask(Request::Change(put), cx);
             }
             Op::Grow => self.grow(cx),
-            Op::Install { old } => self.old[node] = old,
-            // An old version has no such command.
-            Op::Raise if cx.view().machine(node).is_none_or(|it| it.is_old) => {}
-            Op::Raise => self.ask(Request::Upgrade { level: self.target.number() }, cx),
+            Op::Install => self.old[node] = false,
         }
     }
 
-    fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+    fn event(&mut self, _: usize, event: Event, cx: &mut HostCx<'_, Self>) {
         match event {
             Event::Answer { ticket, result } => match (self.requests.remove(&ticket), result) {
                 (Some(Request::Change(registry::Command::Put { key, .. })), Ok(_)) => {
                     self.acknowledged.insert(key);
-                }
-                (Some(Request::Upgrade { .. }), Ok(_)) if !self.proposed => {
-                    cx.fail("an upgrade may be acknowledged only after a leader proposes it, but none has");
-                }
-                (Some(Request::Upgrade { .. }), Err(Error::WrongSeat(_))) => {
-                    cx.mark("outdated member");
-                }
-                (Some(Request::Upgrade { .. }), Err(Error::Unreachable(_))) => {
-                    cx.mark("unreachable member");
                 }
                 (Some(Request::Add { .. }), Err(Error::WrongSeat(_))) => {
                     cx.mark("old node refused");
@@ -190,10 +171,8 @@ impl System for Upgrade {
                 cx.command_after(ms(5), Command::Encoded { ticket, data: state.encode() });
             }
             Event::Covered => Upgrade::trim(cx),
-            Event::Halted(_) | Event::Unsupported(_)
-                if !self.proposed || cx.view().machine(node).is_some_and(|it| !it.is_old) =>
-            {
-                cx.fail(format!("only an old version may halt, and only after a new level is proposed: found {event:?}"));
+            Event::Halted(_) | Event::Unsupported(_) => {
+                cx.fail(format!("no node may halt during an upgrade: found {event:?}"));
             }
             _ => {}
         }
@@ -206,21 +185,11 @@ impl System for Upgrade {
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let Some(process) = view.machine(node) else { return Ok(()) };
         self.proposed |= process.proposed_a_level;
-        self.ran_new[node] |= !process.is_old;
-        if process.refused_to_start {
-            view.mark("old version locked out");
-        } else if process.dropped_a_message {
-            view.mark("downgraded in flight");
-        } else if process.is_old && self.ran_new[node] && process.cluster.role() == Role::Leader {
-            view.mark("rolled back");
+        let levels = process.cluster.levels();
+        if process.cluster.role() == Role::Leader && !self.proposed && levels.supported > 1 {
+            view.mark("upgraded leader waits");
         }
-        let verdict = match process.violation {
-            Some(violation) => Err(violation),
-            None if process.refused_to_start && !self.proposed => Err(
-                "a downgrade must work until the feature level is raised, but the old version refused to start",
-            ),
-            None => self.check_level(process),
-        };
+        let verdict = process.violation.map_or_else(|| self.check_level(process), Err);
         verdict.map_err(|why| format!("node {node}: {why}"))
     }
 
@@ -251,34 +220,21 @@ impl System for Upgrade {
     }
 }
 
-fn install(plan: Plan<Op>, when: SimTime, node: usize, old: bool, down_us: u64) -> Plan<Op> {
-    plan.op(when, node, Op::Install { old })
-        .fault(when.after_us(1), Fault::crash(node).lasting(down_us))
-}
-
 fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
     let mut rng = Rng::stream(seed, "upgrade", 0);
     let mut plan = Plan::calm(SimTime::secs(18));
     (plan.poll_us, plan.swarm.sync_us) = (ms(50), Span::new(500, ms(20)));
     let any = |rng: &mut Rng, nodes: usize| rng.below(nodes as u64) as usize;
-    let old = [(); NODES].map(|()| rng.below(3) > 0);
+    // A cluster that the new version founds would start at the new level.
+    let old = std::array::from_fn(|node| node == 0 || rng.below(3) > 0);
     for node in 0..NODES {
-        let upgraded = SimTime(secs(3) + rng.below(secs(if node == LATE { 12 } else { 4 })));
-        plan = install(plan, upgraded, node, false, ms(20 + rng.below(600)));
-        plan = install(plan, SimTime::ms(16_000 + 300 * node as u64), node, false, ms(20));
+        let when = SimTime(secs(3) + rng.below(secs(if node == LATE { 12 } else { 4 })));
+        let restart = Fault::crash(node).lasting(ms(20 + rng.below(600)));
+        plan = plan.op(when, node, Op::Install).fault(when.after_us(1), restart);
     }
     for when in (300..26_000).step_by(300) {
         let node = if when < 3_000 { 0 } else { any(&mut rng, 3) };
         plan = plan.op(SimTime::ms(when), node, Op::Grow);
-    }
-    for when in (4_000..26_000).step_by(700).map(SimTime::ms) {
-        plan = plan.op(when, any(&mut rng, NODES), Op::Raise);
-        // A member is downgraded just as the leader checks its version.
-        if when < SimTime::secs(14) && rng.below(3) == 0 {
-            let (node, down_us) = (any(&mut rng, NODES), ms(20 + rng.below(200)));
-            plan = install(plan, when, node, true, down_us);
-            plan = install(plan, when.after_us(ms(500 + rng.below(1_400))), node, false, down_us);
-        }
     }
     for _ in 0..100 {
         plan = plan.op(SimTime(secs(1) + rng.below(secs(17))), any(&mut rng, NODES), Op::Write);
@@ -287,7 +243,6 @@ fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
     let last = [Seat::Voter, Seat::Witness, Seat::Learner][any(&mut rng, 3)];
     let upgrade = Upgrade {
         old,
-        ran_new: [false; NODES],
         seats: [Seat::Voter, Seat::Voter, Seat::Voter, extra, last],
         target: [Level::V2, Level::V3, Level::V4, Level::V2][(seed / 2 % 4) as usize],
         late: SimTime(secs(7) + rng.below(secs(6))),

@@ -74,7 +74,6 @@ def start_quorate(binary: str, home: Path, proxy: Proxy, cleanup: ExitStack) -> 
         nodes.append(cleanup.enter_context(node.start()))
         members.append(Member(node, node.start, client_port))
     form_cluster(nodes)
-    nodes[0].retry("cluster", "upgrade")
     return members
 
 

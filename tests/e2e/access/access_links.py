@@ -44,7 +44,6 @@ class Site:
         for node in self.nodes:
             node.data.chmod(0o711)
         form_cluster(self.nodes)
-        self.nodes[0].retry("cluster", "upgrade")
         (root / "shop.toml").write_text(
             f"name = 'shop'\nrun = ['sh', '-c', '''{PROGRAM.format(SQL)}''']\nuser = 'nobody'\nfiles = ['uploads']\n"
             "stop_within = '1s'\ndatabase.main = { path = 'main.db', copies = 2 }\n"

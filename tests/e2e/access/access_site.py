@@ -32,7 +32,6 @@ class Guarded(Node):
     def open(self, wrapper: Sequence[str] = ()) -> None:
         self.start(wrapper=wrapper)
         self.retry("cluster", "init")
-        self.retry("cluster", "upgrade")
 
     def connect(self, request: Request, token: str) -> HTTPConnection:
         """Sends a request. The caller reads as much of the response as it needs."""

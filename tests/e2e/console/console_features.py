@@ -16,8 +16,6 @@ from quorate_harness import TIMEOUT_S, Node, Process, free_address, free_port, u
 
 
 def locks_leases_and_history(site: Site, console: Console, inspector: Inspector) -> None:
-    # Earlier values are kept from feature level 3 on.
-    site.ada.retry("cluster", "upgrade")
     lease = site.ada.json("reg", "lease", "grant", "--ttl", "1h")["lease"]
     site.ada.run("reg", "put", "leased", "first", "--lease", lease)
     console.go("Registry", "leased")

@@ -48,7 +48,6 @@ def start_nodes(stack: ExitStack, binary: Path, home: Path, count: int, keys: in
         first = nodes["n0"]
         if node is first:
             node.run("cluster", "init")
-            node.run("cluster", "upgrade")
             # Catching up is much faster than following each write.
             fill(node, etcd, keys)
         else:

@@ -113,7 +113,6 @@ class Site:
             node.start()
             self.members.append(node)
         form_cluster(self.nodes)
-        self.do(first, "cluster", "upgrade")
         self.do(first, "store", "create", "orders")
         self.deploy()
         release = ["--version", "1.0.0", "--artifact", self.root / "release-1.0.0", "--network", "test"]

@@ -163,7 +163,6 @@ def an_upgrade_fails_no_request(release: Release) -> None:
     release.version = NEW
     release.helm("upgrade", "--reuse-values")
     release.check()
-    release.quorate(release.pods()[0], "cluster", "upgrade")
     cluster = release.cluster(release.pods()[0])
     assert cluster["feature_level"] == cluster["supported_level"], cluster
     release.check_no_request_failed()

@@ -98,7 +98,6 @@ class Storage(Case):
 
     def test_doctor_warns_before_the_quota_is_reached(self) -> None:
         (node,) = self.cluster("a")
-        node.run("cluster", "upgrade")
         node.run("reg", "limits", "--quota", "1MiB")
 
         def verdict() -> str:
@@ -117,7 +116,6 @@ class Storage(Case):
         addresses = [free_address() for _ in range(2)]
         nodes = [self.node(name, "--etcd", address) for name, address in zip("ab", addresses, strict=True)]
         form_cluster(nodes)
-        nodes[0].retry("cluster", "upgrade")
         nodes[0].run("reg", "limits", "--quota", "1MiB")
         nodes[0].run("reg", "put", "first", "-", input="x" * 600_000)
 

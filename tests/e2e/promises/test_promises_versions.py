@@ -5,7 +5,6 @@ import unittest
 
 from promise_case import BINARY, Case
 from quorate_harness import Node, form_cluster, free_address, run, until
-from quorate_harness.process import attempt
 
 PREVIOUS = os.environ.get("QUORATE_PREVIOUS", "")
 RELEASED = [path for path in os.environ.get("RELEASED", "").split(":") if path]
@@ -62,27 +61,10 @@ class EarlierRelease(MixedVersions):
         node.binary = BINARY
         self.assertIn("restart the node", node.run("doctor"))
         self.assertFalse(node.succeeds("doctor", "--strict"))
-        for command in (["status"], ["cluster", "upgrade"]):
-            self.assertIn(b"restart the node", node.attempt(*command).stderr)
+        self.assertIn(b"restart the node", node.attempt("status").stderr)
         self.assert_refused(node, "scrub")
         node.restart()
         node.retry("doctor", "--strict")
-
-    def test_authentication_waits_until_no_downgrade_can_turn_it_off(self) -> None:
-        address = free_address()
-        etcdctl = ["etcdctl", "--endpoints", address]
-        node = self.old("--etcd", address)
-        node.run("cluster", "init")
-        node.retry("cluster", "upgrade")
-        node.binary = BINARY
-        node.restart()
-        node.retry("reg", "put", "key", "private")
-        run(*etcdctl, "user", "add", "root:secret")
-        run(*etcdctl, "user", "grant-role", "root", "root")
-        self.assertIn(b"quorate cluster upgrade", attempt(*etcdctl, "auth", "enable").stderr)
-        node.run("cluster", "upgrade")
-        run(*etcdctl, "auth", "enable")
-        self.assertNotEqual(attempt(*etcdctl, "get", "key").returncode, 0)
 
     def test_an_old_member_that_cannot_read_a_definition_is_named(self) -> None:
         (node,) = self.cluster("a", "--apps")

@@ -183,17 +183,15 @@ class Servers(ExitStack):
         first.retry("cluster", "add", node.id, *role)
         return node
 
-    def cluster(self, voters=1, witnesses=0, upgrade=True, **attributes):
+    def cluster(self, voters=1, witnesses=0, **attributes):
         """Returns the voters."""
         first = self.add(Node, **attributes).start()
         first.run("cluster", "init")
         nodes = [first] + [self.join(first, **attributes) for _ in range(voters - 1)]
         for _ in range(witnesses):
             self.join(first, "--witness", serves_etcd=False)
-        if upgrade:
-            first.retry("cluster", "upgrade")
-            for node in nodes:
-                node.retry("reg", "limits")
+        for node in nodes:
+            node.retry("reg", "limits")
         return nodes
 
 

@@ -45,7 +45,7 @@ class Backend(Case):
         stored = {text(it["key"]): text(it.get("value", "")) for it in etcd.gateway().items()}
         self.assertEqual(stored["/quorate/keys/colour"], "green")
         self.assertEqual([json.loads(it)["key"] for it in node.run("--json", "reg", "list").splitlines()], ["colour"])
-        for command in ("cluster init", "cluster upgrade", "reg range a", "reg compact 1"):
+        for command in ("cluster init", "reg range a", "reg compact 1"):
             self.fails(4, "registry is in etcd", node, *command.split())
 
         # A backup moves the keys to a cluster of Quorate's own.
@@ -198,7 +198,7 @@ class Backend(Case):
         eventually(lambda: "certificate" in self.problem(untrusting))
 
     def test_bad_settings(self):
-        (node,) = self.servers.cluster(serves_etcd=False, upgrade=False)
+        (node,) = self.servers.cluster(serves_etcd=False)
         node.kill()
         up = ["up", "--listen", "127.0.0.1:0", "--http", "off"]
         url = f"etcd://127.0.0.1:{self.servers.add(Etcd).port}"

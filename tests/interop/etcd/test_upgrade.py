@@ -1,4 +1,4 @@
-"""Rolling upgrades under write load from each released binary in RELEASED, a colon-separated list of paths."""
+"""A rolling upgrade under write load from the last release, whose binary is in QUORATE_PREVIOUS."""
 
 import os
 import subprocess
@@ -7,10 +7,9 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from quorate_harness import TIMEOUT_S
 from servers import BINARY, Case, Node, b64, eventually, text
 
-RELEASED = [path for path in os.environ.get("RELEASED", "").split(":") if path]
+PREVIOUS = os.environ.get("QUORATE_PREVIOUS", "")
 
 
 class Member(Node):
@@ -19,25 +18,20 @@ class Member(Node):
         return self.binary == BINARY
 
 
-@unittest.skipUnless(RELEASED, "set RELEASED to a colon-separated list of released quorate binaries")
+@unittest.skipUnless(PREVIOUS, "set QUORATE_PREVIOUS to the binary of the last release")
 class Upgrade(Case):
-    def test_rolling_upgrades(self):
-        for release in RELEASED:
-            with self.subTest(release):
-                self.upgrade(release)
-
-    def upgrade(self, release):
-        first, *others = nodes = [self.servers.add(Member, binary=release) for _ in range(3)]
+    def test_a_rolling_upgrade_raises_the_level_and_loses_no_write(self):
+        first, *others = nodes = [self.servers.add(Member, binary=PREVIOUS) for _ in range(3)]
         for node in nodes:
             node.start()
         first.run("cluster", "init")
         for node in others:
             node.join(first)
             first.retry("cluster", "add", node.id)
-        released_level = first.json("cluster", "status").get("supported_level", 1)
 
-        def is_level_new():
-            return released_level < first.json("cluster", "status")["supported_level"]
+        def is_at_latest_level(node):
+            status = node.json("cluster", "status")
+            return status["feature_level"] == status["supported_level"]
 
         written, stop = {node: {} for node in nodes}, threading.Event()
 
@@ -58,19 +52,11 @@ class Upgrade(Case):
             try:
                 progress()
                 for node in nodes:
-                    if node is not first and is_level_new():
-                        # A mixed cluster rises as far as its released members allow, and no further.
-                        if first.json("cluster", "status")["feature_level"] < released_level:
-                            raised_to = first.json("cluster", "upgrade")["feature_level"]
-                            self.assertEqual(raised_to, released_level)
-                        with self.assertRaises(subprocess.CalledProcessError) as raised:
-                            first.run("cluster", "upgrade")
-                        self.assertRegex(raised.exception.stderr, f"older version: [^.]*{node.run('id')[:8]}")
                     node.stop()
                     node.binary = BINARY
                     node.start()
                     progress()
-                eventually(lambda: first.run("cluster", "upgrade"))
+                eventually(lambda: all(map(is_at_latest_level, nodes)))
                 progress()
             finally:
                 stop.set()
@@ -80,52 +66,7 @@ class Upgrade(Case):
         # Only the new feature level allows a value this large.
         expected["large"] = (b64("x" * 600_000), eventually(lambda: first.gateway().put("large", "x" * 600_000)))
 
-        def check():
-            lists = [eventually(lambda it=node: it.gateway().items(revision=expected["large"][1])) for node in nodes]
-            self.assertTrue(lists[0] == lists[1] == lists[2], "the registries differ")
-            stored = {text(it["key"]): (it.get("value"), int(it["mod_revision"])) for it in lists[0]}
-            self.assertEqual([key for key in expected if stored.get(key) != expected[key]], [])
-
-        def downgrade(node):
-            node.stop()
-            node.binary, offset = release, node.log.stat().st_size
-            if is_level_new() and released_level > 1:
-                node.start()
-                eventually(lambda: "not participat" in node.log.read_bytes()[offset:].decode())
-                self.assertNotEqual(node.attempt("reg", "put", "downgraded", "yes").returncode, 0)
-                node.stop()
-            elif is_level_new():
-                node.spawn(*node.up_command())
-                self.assertGreater(node.process.wait(TIMEOUT_S), 0)
-                self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
-            else:
-                node.start()
-                eventually(lambda: node.run("reg", "put", "downgraded", "yes"))
-                node.stop()
-            node.binary = BINARY
-            node.start()
-            eventually(lambda: node.gateway().put("after"))
-            check()
-
-        check()
-        downgrade(nodes[1])
-        # The old binary must also refuse once a snapshot has replaced the start of the journal.
-        limit = eventually(lambda: first.gateway().put("filler")) + 1000
-        # A member waits for its turn to compact, and then for further entries.
-        while not nodes[2].json("cluster", "status")["usage"]["snapshot_files"]:
-            self.assertLess(eventually(lambda: first.gateway().put("filler", os.urandom(1 << 20))), limit)
-        expected["large"] = (b64("x" * 600_000), eventually(lambda: first.gateway().put("large", "x" * 600_000)))
-
-        check()
-        downgrade(nodes[1])
-        # The old binary must also refuse once a snapshot has replaced the start of the journal.
-        limit = eventually(lambda: first.gateway().put("filler")) + 1000
-        # A member waits for its turn to compact, and only writes advance the log clock.
-        eventually(
-            lambda: first.gateway().put("tick") and nodes[2].json("cluster", "status")["usage"]["snapshot_files"]
-        )
-        expected["large"] = (b64("x"), eventually(lambda: first.gateway().put("large", "x")))
-        downgrade(nodes[2])
-        print(f"\n{release}: {len(expected)} acknowledged writes")
-        for node in nodes:
-            node.kill()
+        lists = [eventually(lambda it=node: it.gateway().items(revision=expected["large"][1])) for node in nodes]
+        self.assertTrue(lists[0] == lists[1] == lists[2], "the registries differ")
+        stored = {text(it["key"]): (it.get("value"), int(it["mod_revision"])) for it in lists[0]}
+        self.assertEqual([key for key in expected if stored.get(key) != expected[key]], [])

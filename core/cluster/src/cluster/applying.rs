@@ -72,7 +72,10 @@ impl Cluster {
             Err(reason) => return self.halt(step, reason),
         };
         match payload {
-            Payload::Level(_) => self.note_level(step),
+            Payload::Level(_) => {
+                self.note_level(step);
+                self.answer_founder(step);
+            }
             Payload::Noop | Payload::Blank => {}
             Payload::Members(members) => self.apply_members(step, index, Members::clone(members)),
             Payload::Data(data) => self.bytes += data.len() as u64,

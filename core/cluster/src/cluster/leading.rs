@@ -254,10 +254,7 @@ impl Cluster {
         bug!(an_old_no_is_believed => self.served = Default::default());
         self.served.begin(ballot);
         step.emit_now(Event::Leading(ballot));
-        if let Some(ticket) = self.init_request.take() {
-            let revision = self.registry.revision();
-            step.emit_now(Event::Answer { ticket, result: Ok(Reply::Done { revision }) });
-        }
+        self.answer_founder(step);
     }
 
     /// Handles the loss of leadership. Requests that were not proposed are rejected, so that they

@@ -32,6 +32,7 @@ impl Cluster {
             former: _,
             halted: _,
             supported: _,
+            rises: _,
             level: _,
             suspension: _,
             resilience: _,

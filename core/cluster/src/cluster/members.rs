@@ -310,8 +310,8 @@ impl Cluster {
         self.drive_log(step, Input::Link { peer, up });
     }
 
-    /// Advances membership changes by one step: a requested change, or the promotion of a learner
-    /// that has caught up.
+    /// Advances membership changes by one step: a requested change, a rise of the feature level, or
+    /// the promotion of a learner that has caught up.
     pub(super) fn change_members(&mut self, step: &mut Step<'_>) {
         loop {
             let Some(leading) = &self.leading else { return };
@@ -319,7 +319,9 @@ impl Cluster {
                 return;
             }
             let Some((asker, request, deadline)) = leading.changes.front() else {
-                return self.reconcile_members(step);
+                let Some(level) = self.next_level() else { return self.reconcile_members(step) };
+                self.set_changing(step);
+                return self.propose_level(step, level);
             };
             let (asker, over) = (*asker, *deadline <= step.cx.now);
             let plan = self.plan(step, request, leading.begun);

@@ -29,22 +29,10 @@ pub use seal::Seal;
 pub struct ClusterId(pub [u8; 16]);
 
 impl ClusterId {
-    /// The end of every id that this version draws. Earlier versions drew all bytes at random.
-    const MARK: [u8; 4] = [0x6c, 0x76, 0x6c, 0x33];
-
     pub(super) fn random(cx: &Cx) -> ClusterId {
         let mut id = ClusterId([0; 16]);
         rand_core::Rng::fill_bytes(&mut cx.random("cluster id"), &mut id.0);
-        id.0[16 - ClusterId::MARK.len()..].copy_from_slice(&ClusterId::MARK);
         id
-    }
-
-    /// Returns whether the cluster raises its feature level when a request needs that. One that an
-    /// earlier version has founded waits for the operator, who may want to go back to that version.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn raises_its_level(&self) -> bool {
-        self.0.ends_with(&ClusterId::MARK)
     }
 }
 
@@ -64,7 +52,7 @@ impl fmt::Debug for ClusterId {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Creates a cluster with this node as its only voter, unless the node is already in one.
-    /// Answered when the node has become leader.
+    /// Answered when the node has become leader, and has raised the feature level.
     Init {
         /// Request id, returned with the answer.
         ticket: u64,
@@ -226,7 +214,8 @@ pub enum Request {
     Dissolve,
     /// Raises the cluster's feature level irreversibly. Answered once it is at least `level`.
     /// Rejected with [`Error::WrongSeat`] if a member does not support the level, and with
-    /// [`Error::Unreachable`] if the leader cannot reach a member.
+    /// [`Error::Unreachable`] if the leader cannot reach a member. Only members of version 0.3 need
+    /// to send this, because a later leader raises the level by itself.
     Upgrade {
         /// The level's number.
         level: u8,

@@ -305,13 +305,6 @@ impl Cluster {
     /// lost. The leader deduplicates by serial number.
     fn forward(&mut self, step: &mut Step<'_>, serial: u64, ballot: Ballot) {
         let now = step.cx.now;
-        // An older leader could not decode the request.
-        if let Some(&Request::Upgrade { level }) =
-            self.requests.waiting.get(&serial).map(|waiting| &waiting.request)
-            && self.is_below_level(&ballot.node, level)
-        {
-            return self.resolve(step, serial, Some(Err(Error::WrongSeat(ballot.node))));
-        }
         let Some(waiting) = self.requests.waiting.get_mut(&serial) else { return };
         let in_transit_ms = self.resilience.bounds.map_or(0, |_| {
             let bytes = request_bytes(&waiting.request) as u64;

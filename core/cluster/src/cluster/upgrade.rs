@@ -1,24 +1,22 @@
 //! Raising the cluster's [feature level](Level).
 //!
-//! Each node learns from its host which level a linked peer supports. On an operator's request the leader appends
-//! [`Payload::Level`](crate::log::Payload::Level), provided that every member is linked and supports the level. Until
-//! then nothing is sent or stored that an older version cannot read, so a rolling upgrade can be rolled back.
+//! Each node learns from its host which level a linked peer supports. The leader appends
+//! [`Payload::Level`](crate::log::Payload::Level) as soon as every member is reachable and supports a higher level. Until
+//! then nothing is sent or stored that an older member cannot read. The only member of a new, restored or recovered
+//! cluster therefore raises it at once, and the command that created the cluster is answered after that.
 //!
-//! **Safety does not depend on that check**, since a member can be downgraded right after it. The entry is a new kind
-//! of payload, not a new registry command: a version without levels cannot decode a message or a journal record that
-//! contains it, so it never holds that entry or any later one. Snapshots that replace the entry have a new format
-//! version, and [`Record::Level`] follows each of them, also on a witness. A version that has levels but not this one
-//! decodes the entry, and halts when it is committed.
+//! **Safety does not depend on that check.** A version that lacks the level halts when the entry is committed. Snapshots
+//! that replace the entry have a new format version, and [`Record::Level`] follows each of them, also on a witness.
 
 use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId};
 
 use super::leading::ProposalBatch;
-use super::message::{Error, Record, Request};
+use super::message::{Error, Event, Record, Request};
 use super::{Cluster, Step};
 use crate::log;
-use crate::registry::Level;
+use crate::registry::{Level, Reply};
 
 /// The feature level of a cluster and of its members, as one node sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +39,6 @@ impl Request {
         match self {
             Request::Change(command) => command.level(),
             Request::Query { query, read: _ } => query.level(),
-            // `Upgrade` is forwarded only to a leader that supports it.
             Request::Upgrade { level: _ }
             | Request::KeepAlive { lease: _ }
             | Request::Add { node: _, seat: _ }
@@ -58,6 +55,13 @@ impl Cluster {
     #[must_use]
     pub fn supporting(self, level: Level) -> Cluster {
         Cluster { supported: level, ..self }
+    }
+
+    /// Makes this node raise the level only on [`Request::Upgrade`], as version 0.3 does, to simulate
+    /// the clusters that it has founded.
+    #[must_use]
+    pub fn rising_on_request(self) -> Cluster {
+        Cluster { rises: false, ..self }
     }
 
     /// Returns the cluster's feature level and the levels that its members support.
@@ -112,6 +116,21 @@ impl Cluster {
         }
     }
 
+    /// Returns the level to which this node, as the leader, can raise the cluster now.
+    pub(super) fn next_level(&self) -> Option<u8> {
+        let above = self.registry.level().number() + 1..=self.supported.number();
+        above.rev().find(|level| self.rises && self.check_upgrade(*level).is_ok())
+    }
+
+    /// Answers the command that created the cluster, once this node leads it at its final level.
+    pub(super) fn answer_founder(&mut self, step: &mut Step<'_>) {
+        let is_due = self.leading.is_some() && self.next_level().is_none();
+        if let Some(ticket) = self.init_request.take_if(|_| is_due) {
+            let revision = self.registry.revision();
+            step.emit_now(Event::Answer { ticket, result: Ok(Reply::Done { revision }) });
+        }
+    }
+
     /// Proposes the entry that raises the level. It queues with membership changes, so none is in flight.
     pub(super) fn propose_level(&mut self, step: &mut Step<'_>, level: u8) {
         let ticket = self.next_request_id();
@@ -130,8 +149,7 @@ impl Cluster {
         }
     }
 
-    /// Persists the feature level. Nothing is written at the first level, so that every version can
-    /// open the journal.
+    /// Persists the feature level. A journal without this record is at the first level.
     pub(super) fn write_level(&self, step: &mut Step<'_>) {
         if self.level > Level::V1.number() {
             step.fx.persist(Record::Level(self.level));

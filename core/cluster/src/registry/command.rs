@@ -436,7 +436,7 @@ impl fmt::Display for Refusal {
             Refusal::TooManyCandidates => "this lock has too many candidates",
             Refusal::TooManyPerLease => "too many keys and locks are attached to this lease",
             Refusal::Undecodable => {
-                "the request needs a higher feature level: run `cluster upgrade`"
+                "the request needs a higher feature level, which the cluster reaches once every member is upgraded and running"
             }
         })
     }

@@ -61,7 +61,7 @@ const MAX_READ_BYTES: usize = MAX_ITEM_BYTES;
 )]
 #[non_exhaustive]
 pub enum Level {
-    /// The level that every version supports. A new cluster starts at it.
+    /// The level at which every log begins.
     #[default]
     V1 = 1,
     /// Every member halts at an entry that it cannot decode. Versions that skip such entries are locked out.

@@ -18,7 +18,7 @@ pub enum Step {
     WriteDatabase(usize),
     /// Create the cluster with the saved registry.
     CreateCluster,
-    /// Give it the saved feature level and limits.
+    /// Give it the saved limits.
     ConfigureCluster,
     /// Remove the main store's mark.
     UnmarkStore,

@@ -234,7 +234,6 @@ async fn execute_unchecked(
             Ok(Answer::Unseated { node: node.to_string() })
         }
         Ask::Recover { without } => recover(hosted, &cluster, &without).await,
-        Ask::Upgrade => upgrade::upgrade(&cluster, me).await,
         Ask::Dissolve => {
             cluster.dissolve().await.map_err(failed)?;
             Ok(Answer::Dissolved)

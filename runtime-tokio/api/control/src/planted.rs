@@ -4,7 +4,6 @@
 quorate_core::machine::bugs! {
     backup_omits_secondary_blobs in backups: "a backup has the blobs of the main store only"
     doctor_overlooks_stores in doctor: "`doctor` checks only the main store"
-    restore_forgets_the_level in backups: "a restored cluster starts at feature level 1"
     restore_forgets_the_limits in backups: "a restored registry has the default limits"
     restored_revisions_are_long in backups: "a restored cluster's revisions have more digits than Lua keeps"
     restore_ignores_the_host_name in backups: "the restoring node takes the name of the node that made the backup"

@@ -108,7 +108,8 @@ fn of_refusal(refusal: Refusal) -> Status {
             Status::resource_exhausted(format!("quorate: {refusal}"))
         }
         Refusal::Undecodable => Status::failed_precondition(
-            "quorate: etcd clients need feature level 3: run `quorate cluster upgrade`",
+            "quorate: etcd clients need feature level 3, which the cluster reaches once every member \
+             is upgraded and running",
         ),
         _ => Status::invalid_argument(format!("quorate: {refusal}")),
     }

@@ -183,8 +183,8 @@ pub(crate) async fn status(
 pub(crate) async fn enable(backend: &Arc<Backend>, access: &Access, _: Empty) -> Done {
     if backend.read(Read::Linearizable).await?.registry().level() < Level::V4 {
         return Err(Status::failed_precondition(
-            "quorate: authentication needs feature level 4, because an older version would ignore \
-             the users: run `quorate cluster upgrade`",
+            "quorate: authentication needs feature level 4, which the cluster reaches once every \
+             member is upgraded and running",
         ));
     }
     change(backend, access, "enable etcd authentication", String::new(), Change::Enable).await

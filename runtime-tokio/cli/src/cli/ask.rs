@@ -22,9 +22,7 @@ pub(super) const REPLY_GRACE: Duration = Duration::from_secs(1);
 pub(super) async fn ask(data: &Path, request: Request, output: &mut Output) -> Result<(), Failure> {
     let is_doctor = matches!(request, Request::Doctor { .. });
     let is_status = matches!(request, Request::Status { .. }) && !output.is_json();
-    let is_upgrade =
-        matches!(&request, Request::Cluster { ask, .. } if matches!(**ask, Ask::Upgrade));
-    if (is_doctor || is_status || is_upgrade && !output.is_json())
+    if (is_doctor || is_status)
         && let Ok(Some(mismatch)) = timeout(REPLY_GRACE, version_mismatch(data)).await
     {
         if is_doctor {

@@ -19,7 +19,6 @@ fn every_form_is_accepted_everywhere() {
     let mut node = TestNode::new();
     node.start_with(&["--http", "127.0.0.1:0"]);
     node.run(&["cluster", "init"]).ok();
-    node.run(&["cluster", "upgrade"]).ok();
     let definition = node.data.with_file_name("shop.toml");
 
     for ((duration, ms, stored_duration), (size, bytes, stored_size)) in

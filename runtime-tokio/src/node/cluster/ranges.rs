@@ -72,15 +72,6 @@ impl Cluster {
     ///
     /// Returns the registry's refusal, or the cluster's error.
     pub async fn execute(&self, command: kv::Command) -> Result<kv::Reply, KvError> {
-        match self.execute_once(command.clone()).await {
-            Err(KvError::Cluster(error)) if self.has_raised_level_for(&error).await => {
-                Box::pin(self.execute_once(command)).await
-            }
-            result => result,
-        }
-    }
-
-    async fn execute_once(&self, command: kv::Command) -> Result<kv::Reply, KvError> {
         self.require_own()?;
         let (request, timeout_ms) =
             (Request::Change(Change::Kv(Box::new(command))), self.timeout_ms());
@@ -188,13 +179,11 @@ impl Replica {
     pub async fn read(&self, read: Read) -> Result<Arc<RegistrySnapshot>, ClusterError> {
         let mut state = self.read_at_any_level(read).await?;
         if state.registry().level() < Level::V3 {
-            let too_low = Error::Refused(Refusal::Undecodable).into();
-            // A node that has just started has not applied the entry that raised the level.
-            let is_raised = self.cluster.levels().await?.cluster >= Level::V3.number();
-            if !is_raised && !self.cluster.has_raised_level_for(&too_low).await {
-                return Err(too_low);
-            }
+            // A node that has just started or joined has not applied the entry that raised the level.
             state = Box::pin(self.read_at_any_level(Read::Linearizable)).await?;
+        }
+        if state.registry().level() < Level::V3 {
+            return Err(Error::Refused(Refusal::Undecodable).into());
         }
         Ok(state)
     }

@@ -192,7 +192,6 @@ async fn a_running_node_rewrites_damaged_files_from_memory() {
     let (node, running) = start().await;
     let cluster = node.cluster().with_timeout(HUNG);
     cluster.init().await.unwrap();
-    cluster.upgrade().await.unwrap();
     while cluster.status().await.unwrap().counters.compactions == 0 {
         put_orders(&cluster, 10).await;
     }

@@ -157,7 +157,7 @@ impl Node {
             cx: Cx { me: NodeId([0; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 },
             rng: Rng::new(0),
             work: VecDeque::new(),
-            cluster: Cluster::new(config),
+            cluster: Cluster::new(config).rising_on_request(),
             stores: stores::server(&sites, node).map(|it| Box::new(it.with_cluster(config))),
             supervisor: None,
             promotion: None,

@@ -1,10 +1,10 @@
-//! A cluster node of the current version or of one without feature levels, behind a handshake that advertises which.
+//! A cluster node of an old or a new version, behind a handshake that advertises its feature level.
 
 use std::collections::BTreeSet;
 use std::convert::identity;
 
-use quorate_core::cluster::{self, Body, Cluster, Command, Config, Event, Record, Request};
-use quorate_core::log::{self, Entry, Payload};
+use quorate_core::cluster::{self, Cluster, Command, Config, Event, Record};
+use quorate_core::log::{self, Payload};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Through, Time, earliest};
 use quorate_core::registry::Level;
@@ -23,11 +23,6 @@ pub(crate) enum Message {
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     pub(super) cluster: Cluster,
-    /// The version has no feature levels, and cannot decode anything that mentions one.
-    pub(super) is_old: bool,
-    /// The journal has a record that this version cannot decode.
-    pub(super) refused_to_start: bool,
-    pub(super) dropped_a_message: bool,
     pub(super) proposed_a_level: bool,
     /// The first rule that the cluster machine has broken.
     pub(super) violation: Option<&'static str>,
@@ -39,13 +34,9 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(super) fn new(config: Config, is_old: bool) -> Process {
-        let level = if is_old { Level::V1 } else { Level::LATEST };
+    pub(super) fn new(config: Config, level: Level) -> Process {
         Process {
             cluster: Cluster::new(config).supporting(level),
-            is_old,
-            refused_to_start: false,
-            dropped_a_message: false,
             proposed_a_level: false,
             violation: None,
             opening: BTreeSet::new(),
@@ -72,17 +63,8 @@ impl Process {
             Through { fx, message: Message::Cluster, record: identity, event: identity };
         let mut appended = Vec::new();
         for effect in effects {
-            match &effect {
-                Effect::Persist(Record::Log(log::Record::Entries { entries, .. })) => {
-                    appended.extend_from_slice(entries);
-                }
-                Effect::Send { to, message, .. } if is_new_message(&message.body) => {
-                    // A member may be downgraded while the entry that raises the level is in flight.
-                    let in_flight = matches!(message.body, Body::Log(_)) && level == 1;
-                    let fine = in_flight || self.open.get(to) != Some(&1);
-                    self.require(fine, "an old version must be sent only messages that it can decode, but was sent a new format");
-                }
-                _ => {}
+            if let Effect::Persist(Record::Log(log::Record::Entries { entries, .. })) = &effect {
+                appended.extend_from_slice(entries);
             }
             effect.apply(&mut fx);
         }
@@ -112,13 +94,11 @@ impl Machine for Process {
     type Event = Event;
 
     fn restore(&mut self, record: Record) {
-        self.refused_to_start |= self.is_old && is_new_record(&record);
         self.cluster.restore(record);
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         match input {
-            _ if self.refused_to_start => {}
             Input::Start => self.feed(cx, Input::Start, fx),
             Input::Command(command) => self.feed(cx, Input::Command(command), fx),
             Input::Link { peer, up } => {
@@ -143,9 +123,7 @@ impl Machine for Process {
                 }
             }
             Input::Message { from, message: Message::Cluster(message) } => {
-                if self.is_old && is_new_message(&message.body) {
-                    self.dropped_a_message = true;
-                } else if from == cx.me || self.open.contains_key(&from) {
+                if from == cx.me || self.open.contains_key(&from) {
                     self.feed(cx, Input::Message { from, message }, fx);
                 }
             }
@@ -167,38 +145,5 @@ impl Machine for Process {
 
     fn check(&self) {
         self.cluster.check();
-    }
-}
-
-fn has_level(entries: &[Entry]) -> bool {
-    entries.iter().any(|entry| matches!(entry.payload, Payload::Level(_)))
-}
-
-/// Whether a version without feature levels fails to decode the record.
-pub(super) fn is_new_record(record: &Record) -> bool {
-    match record {
-        Record::Level(_) => true,
-        Record::Log(log::Record::Entries { entries, .. }) => has_level(entries),
-        Record::Log(log::Record::Snapshot(checkpoint)) => {
-            checkpoint.tail.iter().any(|page| has_level(page))
-        }
-        Record::Log(log::Record::Promised(_))
-        | Record::Joined { .. }
-        | Record::Left { .. }
-        | Record::Former(_) => false,
-    }
-}
-
-/// Whether a version without feature levels fails to decode the message.
-fn is_new_message(body: &Body) -> bool {
-    use log::Message::{Append, Promise, Tail};
-    match body {
-        Body::Log(
-            Append { entries, .. } | Tail { entries, .. } | Promise { tail: entries, .. },
-        ) => has_level(entries),
-        Body::Requests { requests, .. } => {
-            requests.iter().any(|forwarded| matches!(forwarded.request, Request::Upgrade { .. }))
-        }
-        _ => false,
     }
 }

@@ -117,14 +117,12 @@ def add_far_node(cluster: Cluster) -> None:
 
 def lagging_voter(machines: Lan, binary: Path, size: int) -> Transfer:
     cluster = Cluster(machines, binary)
-    cluster.run(1, "cluster", "upgrade")
     machines.kill(FAR)
     return registry_transfer(cluster, size, lambda: cluster.start(FAR))
 
 
 def new_voter(machines: Lan, binary: Path, size: int) -> Transfer:
     cluster = Cluster(machines, binary, outsiders=[FAR])
-    cluster.run(1, "cluster", "upgrade")
     return registry_transfer(cluster, size, lambda: add_far_node(cluster))
 
 

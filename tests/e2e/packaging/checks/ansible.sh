@@ -70,7 +70,7 @@ step "a rolling upgrade loses no write, and stops one node at a time"
 write &
 writer=$!
 eventually test -s acknowledged
-play "${current[@]}" --extra-vars quorate_raise_feature_level=true >log 2>&1 || fail "$(<log)"
+play "${current[@]}" >log 2>&1 || fail "$(<log)"
 touch stop
 wait $writer
 for n in 1 2 3; do

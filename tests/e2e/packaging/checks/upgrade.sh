@@ -105,8 +105,8 @@ for n in 1 2 3; do
     eventually node $n doctor --strict
     progress
 done
-quietly node 1 cluster upgrade
-progress
+level() { node "$1" --json cluster status | jq '.supported_level - .feature_level'; }
+for n in 1 2 3; do eventually same 0 level $n; done
 
 step "after a kill of the primary, every host has every acknowledged write"
 eventually node 1 app check shop

@@ -282,8 +282,8 @@ pub(crate) fn etcd(cx: &Context) -> Result {
 }
 
 pub(crate) fn etcd_all(cx: &Context) -> Result {
-    if cx.sh.var("RELEASED").unwrap_or_default().is_empty() {
-        crate::results::not_run("upgrades, which need the paths of released binaries in RELEASED");
+    if cx.sh.var("QUORATE_PREVIOUS").unwrap_or_default().is_empty() {
+        crate::results::not_run("the upgrade, which needs the last release in QUORATE_PREVIOUS");
     }
     cx.sh.set_var("OPERATIONS", "100000");
     cx.sh.set_var("REQUESTS", "5000");

@@ -55,7 +55,7 @@ fn large_put() -> Request {
 fn cluster_with_files(nodes: usize) -> Net {
     let mut net = Net::new(nodes, Config::default());
     for n in 0..nodes {
-        net.hosts[n].cluster = Cluster::new(net.config);
+        net.hosts[n].cluster = Cluster::new(net.config).rising_on_request();
         net.hosts[n].cluster.attach_snapshot_disk(&mut MemoryDisk::default(), PIECE_BYTES);
         net.step(n, Input::Start);
     }

@@ -55,7 +55,7 @@ pub(super) struct Net {
 impl Net {
     pub(super) fn new(nodes: usize, config: Config) -> Net {
         let host = |_| Host {
-            cluster: Cluster::new(config),
+            cluster: Cluster::new(config).rising_on_request(),
             records: Vec::new(),
             begins: 0,
             up: true,
@@ -287,7 +287,7 @@ impl Net {
     /// Restarts a node from its journal, truncated as far as allowed.
     pub(super) fn restart(&mut self, n: usize) {
         let host = &mut self.hosts[n];
-        host.cluster = Cluster::new(self.config);
+        host.cluster = Cluster::new(self.config).rising_on_request();
         host.up = true;
         host.records.drain(..core::mem::take(&mut host.begins));
         host.records.iter().for_each(|record| host.cluster.restore(record.clone()));

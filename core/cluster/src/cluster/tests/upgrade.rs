@@ -39,6 +39,54 @@ fn the_level_is_raised_once_every_member_supports_it_and_then_keeps_old_nodes_ou
     assert!(net.ask(1, 5_000, add).is_ok());
 }
 
+/// Restarts a node as one that raises the level by itself.
+fn upgrade(net: &mut Net, node: usize) {
+    net.crash(node);
+    let host = &mut net.hosts[node];
+    (host.cluster, host.up) = (Cluster::new(net.config), true);
+    host.records.iter().for_each(|record| host.cluster.restore(record.clone()));
+    net.step(node, Input::Start);
+    net.isolate(node, false);
+}
+
+#[test]
+fn a_new_cluster_is_at_the_latest_level_when_its_creation_is_answered() {
+    let mut net = Net::new(1, Config::default());
+    upgrade(&mut net, 0);
+    net.step(0, Input::Command(Command::Init { ticket: 900 }));
+    let is_answered = |net: &Net| net.hosts[0].answers.contains_key(&900);
+    for _ in 0..5_000 {
+        if is_answered(&net) {
+            break;
+        }
+        net.run_ms(1);
+    }
+    assert!(is_answered(&net));
+    assert_eq!(net.hosts[0].cluster.registry().level(), Level::LATEST);
+}
+
+#[test]
+fn a_cluster_rises_by_itself_as_far_as_every_member_supports() {
+    let mut net = Net::cluster(3);
+    (0..3).for_each(|node| upgrade(&mut net, node));
+    net.run_ms(5_000);
+    let levels = |net: &Net| -> Vec<u8> {
+        net.hosts.iter().map(|host| host.cluster.levels().cluster).collect()
+    };
+    assert_eq!(levels(&net), [1; 3]);
+
+    for (node, level) in [(0, 4), (1, 4), (2, 3)] {
+        advertise(&mut net, node, level);
+    }
+    net.run_ms(1_000);
+    // Node 2 counts its own support in full.
+    assert_eq!(levels(&net), [if net.leader() == 2 { 4 } else { 3 }; 3]);
+
+    advertise(&mut net, 2, 4);
+    net.run_ms(1_000);
+    assert_eq!(levels(&net), [4; 3]);
+}
+
 #[test]
 fn a_node_halts_at_its_start_if_the_journal_has_a_level_above_its_own() {
     let mut net = Net::cluster(1);

@@ -69,10 +69,8 @@ fn check_etcd(etcd: &EtcdDoc, status: &Status, level: u8) -> CheckDoc {
     let problem = match status.role {
         Role::Outside => "this node is in no cluster: see `quorate cluster status`",
         Role::Witness => "a witness has no data to serve: remove the setting `etcd` here",
-        _ if level < Level::V3.number()
-            && !status.cluster.is_some_and(|it| it.raises_its_level()) =>
-        {
-            "they need feature level 3: run `quorate cluster upgrade`"
+        _ if level < Level::V3.number() => {
+            "they need feature level 3, which the cluster reaches once every member is upgraded and running"
         }
         _ if is_loopback && status.members.len() > 1 => {
             let finding = format!(

@@ -18,7 +18,8 @@ pub(super) async fn require(
 ) -> Result<Answer, Failure> {
     let (_, item) = cluster.get(Users::KEY, Read::Linearizable).await.map_err(&failed)?;
     if cluster.levels().await.map_err(&failed)?.cluster < Level::V4.number() {
-        let message = "etcd's logins need feature level 4: run `quorate cluster upgrade`";
+        let message = "etcd's logins need feature level 4, which the cluster reaches once every \
+                       member is upgraded and running";
         return Err(Failure::refused(message));
     }
 

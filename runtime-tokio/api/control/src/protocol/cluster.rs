@@ -34,8 +34,6 @@ pub enum Ask {
         node: String,
     },
     Dissolve,
-    /// Raises the feature level to the highest that the node supports.
-    Upgrade,
     /// Recovers from a lost quorum: this node continues as a single-node cluster, without the
     /// listed voters.
     Recover {
@@ -184,9 +182,6 @@ const NO_RANGES: Support =
 const NO_NESTING: Support = Err("nested transactions are not available");
 const NO_IMPORTS: Support = Err("imports and chosen lease ids are not available");
 
-const CONFIRM_UPGRADE: Confirmation<'_> = Confirmation::Question(
-    "Raise the cluster's feature level? Its members cannot be downgraded afterwards.",
-);
 const CONFIRM_DISSOLVE: Confirmation<'_> =
     Confirmation::Question("Dissolve the cluster? All of its keys, leases and locks will be lost.");
 
@@ -254,9 +249,6 @@ impl Ask {
             Ask::TransferLeader { to } => {
                 let to = to.as_deref().unwrap_or_default();
                 (change().audited("transfer cluster leadership", to), USE_ETCD)
-            }
-            Ask::Upgrade => {
-                (change().audited("upgrade cluster", "").confirmed(CONFIRM_UPGRADE), USE_ETCD)
             }
             Ask::Dissolve => {
                 (change().audited("dissolve cluster", "").confirmed(CONFIRM_DISSOLVE), USE_ETCD)
@@ -390,11 +382,6 @@ tagged! { "answer", JsonSchema
         },
         /// The cluster was dissolved.
         Dissolved,
-        /// The cluster's feature level after an upgrade.
-        Upgraded {
-            feature_level: u8,
-            previous_level: u8,
-        },
         /// The node recovered as a new single-node cluster.
         Recovered {
             cluster: String,

@@ -77,12 +77,6 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .sends(|it| Ok(cluster(Ask::Promote { node: it.segment })))
         .returns(|it| it.variant::<Answer>("seated"))
         .cli(&["cluster promote"]),
-    post("/v1/cluster/upgrade", "upgradeCluster", Owner)
-        .summary("Raise the cluster's feature level")
-        .sends(|_| Ok(cluster(Ask::Upgrade)))
-        .confirmed()
-        .returns(|it| it.variant::<Answer>("upgraded"))
-        .cli(&["cluster upgrade"]),
     post("/v1/cluster/recover", "recoverCluster", Owner)
         .summary("Continue without the voters that are lost")
         .sends(|it| Ok(cluster(Ask::Recover { without: it.body::<Recovery>()?.without })))

@@ -83,15 +83,6 @@ pub(in crate::cli) enum ClusterCommand {
         #[command(flatten)]
         limit: RequestTimeout,
     },
-    /// Finish a rolling upgrade: raise the cluster's feature level to that of this version
-    ///
-    /// Every voter, witness and learner must be running and support the new level; otherwise the command names those
-    /// that do not, and changes nothing. Until then you can return to the previous version. Afterwards an older version
-    /// refuses to start on a member's data directory, and a node that runs one cannot be added.
-    Upgrade {
-        #[command(flatten)]
-        limit: RequestTimeout,
-    },
     /// Show this node's view of the cluster; works without a quorum
     #[command(aliases = ["members", "list"])]
     Status,
@@ -281,24 +272,24 @@ pub(in crate::cli) enum RegCommand {
         #[command(flatten)]
         limit: RequestTimeout,
     },
-    /// List or count a range of keys at one revision, also a past one; needs feature level 3
+    /// List or count a range of keys at one revision, also a past one
     Range(Range),
-    /// Delete a range of keys atomically; needs feature level 3
+    /// Delete a range of keys atomically
     DeleteRange(DeleteRange),
-    /// Stream the changes of a range with the values that they replaced; needs feature level 3
+    /// Stream the changes of a range with the values that they replaced
     WatchRange(WatchRange),
-    /// Discard the history before a revision; needs feature level 3
+    /// Discard the history before a revision
     Compact {
         /// The oldest revision to keep
         revision: u64,
         #[command(flatten)]
         limit: RequestTimeout,
     },
-    /// Show or change the registry's quota and how much history it keeps; needs feature level 3
+    /// Show or change the registry's quota and how much history it keeps
     Limits(Limits),
     /// Copy a running etcd cluster with its revisions and leases, and follow it until stopped
     ///
-    /// On a node in no cluster this creates one, at the highest feature level. Stop it with Ctrl-C
+    /// On a node in no cluster this creates one. Stop it with Ctrl-C
     /// once the clients have stopped writing to etcd: it then copies their last changes.
     Import(Import),
     /// Manage leases; keys attached to a lease are deleted when it expires
@@ -315,7 +306,7 @@ pub(in crate::cli) enum LeaseCommand {
         /// The lease expires this long after its creation or last renewal
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
         ttl: Duration,
-        /// Choose the lease's id, above 9223372036854775808; needs feature level 3
+        /// Choose the lease's id, above 9223372036854775808
         #[arg(long, value_name = "ID")]
         id: Option<u64>,
         #[command(flatten)]
@@ -384,7 +375,6 @@ pub(in crate::cli) fn cluster_request(command: ClusterCommand) -> Request {
         ClusterCommand::TransferLeader { node, limit } => {
             within(limit, Ask::TransferLeader { to: node })
         }
-        ClusterCommand::Upgrade { limit } => within(limit, Ask::Upgrade),
         ClusterCommand::Status => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Status),
     }
 }
@@ -512,14 +502,6 @@ impl Show for Answer {
                     out,
                     "dissolved the cluster; this node can now create a cluster or be added to one"
                 )
-            }
-            Answer::Upgraded { feature_level, previous_level }
-                if feature_level == previous_level =>
-            {
-                writeln!(out, "the cluster is already at feature level {feature_level}")
-            }
-            Answer::Upgraded { feature_level, previous_level } => {
-                writeln!(out, "raised the feature level from {previous_level} to {feature_level}")
             }
             Answer::Transferred { leader, previous_leader } if leader == previous_leader => {
                 writeln!(out, "{} is already the leader", short(leader))

@@ -240,15 +240,15 @@ pub(super) fn external_rows(
     rows
 }
 
-/// Formats the feature level and whether it can be raised.
+/// Formats the feature level and whether it is still to rise.
 fn level(status: &ClusterDoc) -> String {
-    let ClusterDoc { feature_level, supported_level, members, .. } = status;
+    let ClusterDoc { feature_level, supported_level, .. } = status;
     if feature_level >= supported_level {
         feature_level.to_string()
-    } else if members.iter().all(|member| member.supported_level >= Some(*supported_level)) {
-        format!("{feature_level}; all members support {supported_level}: quorate cluster upgrade")
     } else {
-        format!("{feature_level}; this node supports {supported_level}")
+        format!(
+            "{feature_level}; rises to {supported_level} once every member is upgraded and running"
+        )
     }
 }
 
@@ -266,14 +266,8 @@ fn member_row(status: &ClusterDoc, member: &SeatedDoc) -> String {
     if let Some(matched) = member.matched.filter(|matched| *matched < status.last) {
         notes.push(format!("{} entries behind", status.last - matched));
     }
-    match member.supported_level {
-        Some(level) if level < status.feature_level && member.node != status.node => {
-            notes.push(format!("supports only level {level}: upgrade it"));
-        }
-        Some(level) if level < status.supported_level => {
-            notes.push(format!("supports level {level}"));
-        }
-        _ => {}
+    if let Some(level) = member.supported_level.filter(|level| *level < status.supported_level) {
+        notes.push(format!("supports level {level}"));
     }
     if member.node == status.node {
         notes.push("this node".to_owned());

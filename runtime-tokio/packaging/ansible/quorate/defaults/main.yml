@@ -22,8 +22,5 @@ quorate_environment: {}
 # By default a new host does if its settings have `apps`, and an installed host keeps its unit.
 # quorate_apps:
 
-# Run `quorate cluster upgrade` at the end. This cannot be undone.
-quorate_raise_feature_level: false
-
 # Seconds to wait for a node to serve.
 quorate_timeout: 120

@@ -88,18 +88,8 @@
   when: quorate_is_member or not ansible_check_mode
 
 # With `serial`, a new cluster can form only in the last batch.
-- name: Finish
-  when: not ansible_check_mode and inventory_hostname == ansible_play_hosts | last
-  block:
-    - name: Wait for the cluster
-      ansible.builtin.include_tasks: serving.yml
-      when: quorate_secret | length > 0 or quorate_is_member
-
-    - name: Raise the feature level
-      ansible.builtin.command: "{{ quorate_command }} cluster upgrade"
-      register: quorate_raised
-      changed_when: "'raised' in quorate_raised.stdout"
-      until: quorate_raised.rc == 0
-      retries: 5
-      delay: 2
-      when: quorate_raise_feature_level | bool
+- name: Wait for the cluster
+  ansible.builtin.include_tasks: serving.yml
+  when:
+    - not ansible_check_mode and inventory_hostname == ansible_play_hosts | last
+    - quorate_secret | length > 0 or quorate_is_member

@@ -16,7 +16,6 @@ use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::{WallTime, bug};
 use quorate_core::procedures::restore::new_node::{self, Cluster, DatabasePath, Step};
 use quorate_core::procedures::start::hold_key;
-use quorate_core::registry::Level;
 use quorate_core::registry::kv::{Command, Quota};
 use quorate_etcd_admin::incomplete::{Incomplete, Mark};
 use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
@@ -64,7 +63,6 @@ pub(super) async fn restore(
 ) -> Result<Vec<String>, Failure> {
     let (resumed, mut todo) = (Marker::read(&hosted.data)?, Vec::new());
     let mut nodes = Nodes::read(hosted, source).await?;
-    let level = saved.as_ref().and_then(|saved| saved.level);
     let quota = saved.as_ref().and_then(|saved| saved.quota);
     let mut founding = None;
     let cluster = match saved {
@@ -111,25 +109,12 @@ pub(super) async fn restore(
             }
             Step::WriteDatabase(at) => todo.extend(files[at].1.write(source, &files[at].0).await?),
             Step::CreateCluster => founding.take().expect("it is planned").create(hosted).await?,
-            Step::ConfigureCluster => {
-                raise_level(hosted, level).await?;
-                set_limits(hosted, quota).await?;
-            }
+            Step::ConfigureCluster => set_limits(hosted, quota).await?,
             Step::UnmarkStore => half_restored::unmark(hosted).await?,
             Step::UnmarkNode => Marker::remove(&hosted.data)?,
         }
     }
     Ok(todo)
-}
-
-/// Raises the new cluster's feature level to that of the backup.
-async fn raise_level(hosted: &Hosted, saved: Option<u8>) -> Result<(), Failure> {
-    bug!(restore_forgets_the_level => return Ok(()));
-    let Some(level) = saved.filter(|level| *level > 1) else { return Ok(()) };
-    let raised = hosted.node.cluster().upgrade_to(level.min(Level::LATEST.number())).await;
-    raised
-        .map(drop)
-        .map_err(|error| refused(format!("the feature level could not be raised: {error}")))
 }
 
 async fn set_limits(hosted: &Hosted, saved: Option<Quota>) -> Result<(), Failure> {

@@ -21,8 +21,7 @@ const HISTORY_POLL_MS = 300_000;
  * @param {number} level The cluster's feature level.
  */
 export function registryKey(space, hex, mayWrite, level) {
-  // A request for them would raise the level, which cannot be undone.
-  const needsUpgrade = empty(`They are kept from feature level ${HISTORY_LEVEL}.`, 'quorate cluster upgrade');
+  const needsUpgrade = empty('They are kept once every member is upgraded.');
   const show = (/** @type {RegistryKey} */ item) => [
     valuePanel(space, { hex, tag: String(item.mod_revision), lease: item.lease }, item, mayWrite),
     panel(
