@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use quorate_core::checkpoint;
 use quorate_core::entry::Link;
-use quorate_core::handshake::feature;
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Time};
 use quorate_core::node::{Command, Event, Message, Node, Record};
 use quorate_core::store::WriteError;
@@ -32,11 +31,6 @@ pub struct Actor {
     pub unanswered: VecDeque<u64>,
     /// The first write that succeeded while an earlier one was still waiting.
     pub overtook: Option<u64>,
-    /// Whether the node emulates the first protocol version, which closes the link on an unknown
-    /// message.
-    pub is_older: bool,
-    /// A message that this first-version node received but does not support.
-    pub unknown: Option<Message>,
     /// Checks each step of the node against the protocol.
     pub(crate) checker: StepChecker,
 }
@@ -52,17 +46,8 @@ impl Actor {
             answers: Vec::new(),
             unanswered: VecDeque::new(),
             overtook: None,
-            is_older: false,
-            unknown: None,
             checker: StepChecker::default(),
         }
-    }
-
-    /// Creates an actor that emulates the first protocol version.
-    #[must_use]
-    pub fn older(mut node: Node) -> Actor {
-        node.know_only(feature::SYNC_SKETCH | feature::PUSH);
-        Actor { is_older: true, ..Actor::new(node) }
     }
 
     /// Creates an actor that acts as a mirror.
@@ -122,21 +107,6 @@ impl Machine for Actor {
             Ok(Input::Message { from, message }) => {
                 let is_exempt = matches!(message, Message::Handshake(_) | Message::Detector(_));
                 if self.deaf && !is_exempt {
-                    return;
-                }
-                let is_new = matches!(
-                    message,
-                    Message::Overlay(_)
-                        | Message::Word(_)
-                        | Message::Tree(_)
-                        | Message::Seek { .. }
-                        | Message::Expel(_)
-                        | Message::Expelled(_)
-                        | Message::Content(_)
-                        | Message::Providers(_)
-                );
-                if self.is_older && is_new {
-                    self.unknown = Some(message);
                     return;
                 }
                 Input::Message { from, message }

@@ -23,7 +23,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_core::checkpoint::Mark;
 use quorate_core::entry::{Link, Newcomers};
-use quorate_core::handshake::feature;
 use quorate_core::identity::Identity;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
@@ -40,7 +39,7 @@ use thief::{Forgery, Thief};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "key rotation", KeyRotation;
     key_rotation "nodes rotate their keys under partitions and crashes, and recover from a thief who keeps signing"
-        [INTERRUPTED, APPROVED, FOUNDER_APPROVED, FORKED, UNDONE, KEPT_SECRET, OUTDATED, RESUMED];
+        [INTERRUPTED, APPROVED, FOUNDER_APPROVED, FORKED, UNDONE, KEPT_SECRET, RESUMED];
 };
 
 const INTERRUPTED: &str = "rotated while down";
@@ -49,7 +48,6 @@ const FOUNDER_APPROVED: &str = "the founder's new key was approved";
 const FORKED: &str = "a stolen key forked";
 const UNDONE: &str = "a thief's write was undone";
 const KEPT_SECRET: &str = "a write was kept from the thief";
-const OUTDATED: &str = "an outdated peer was reported";
 const RESUMED: &str = "started from an index snapshot";
 
 /// Nodes below this number are members from the start. Node 0 is the founder.
@@ -108,8 +106,6 @@ struct Setup {
     /// When node [`DEPARTING`] is removed, and by which node.
     departure: Option<(SimTime, usize)>,
     has_mirror: bool,
-    /// Whether the mirror runs a version without key rotation.
-    is_mirror_outdated: bool,
     theft: Option<Theft>,
 }
 
@@ -273,9 +269,6 @@ impl System for KeyRotation {
         let mut machine = Node::new(Config { identity, verify, address: None, suspect: false });
         if node == MIRROR {
             machine.keep_only();
-            if self.setup.is_mirror_outdated {
-                machine.know_only(feature::ALL & !feature::KEY_ROTATION);
-            }
         }
         Process { node: machine }
     }
@@ -336,7 +329,7 @@ impl System for KeyRotation {
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         self.collect_entries(node, view);
-        self.check_outdated_peer(node, view)
+        Ok(())
     }
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
@@ -388,7 +381,6 @@ fn draw_setup(rng: &mut Rng) -> Setup {
         joins_at: (below(2) == 0).then(|| during(2_000, below(6_000))),
         departure: (below(4) == 0).then(|| (during(2_000, below(6_000)), remover)),
         has_mirror,
-        is_mirror_outdated: has_mirror && theft.is_none() && below(2) == 0,
         theft,
     }
 }

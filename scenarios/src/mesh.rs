@@ -106,8 +106,6 @@ pub struct Mesh {
     /// Overrides the number of other members at which a mesh is large, and the size of the sample
     /// that then replaces "all members".
     pub few: Option<(usize, usize)>,
-    /// Nodes that emulate the first protocol version.
-    pub older: BTreeSet<usize>,
     /// Whether links exist only where hosts dial them, rather than between all pairs.
     pub dials: bool,
     /// Whether invitation tickets include members' addresses. No member may leave if they do.
@@ -190,7 +188,6 @@ impl Mesh {
             suspicious: false,
             torn_is_damage: false,
             few: None,
-            older: BTreeSet::new(),
             dials: false,
             addressed: false,
             lingers: false,
@@ -312,16 +309,11 @@ impl System for Mesh {
             node.configure_cluster(colocated_cluster::config(number));
             node.rise_on_request();
         }
-        let few = self.few.filter(|_| !self.older.contains(&number));
-        if let Some((small, speakers)) = few {
+        if let Some((small, speakers)) = self.few {
             node.count_few(small, speakers);
         }
         let keeps = self.keepers.contains(&number) || self.expect.mirrors.contains(&number);
-        let mut actor = match (self.older.contains(&number), keeps) {
-            (true, _) => Actor::older(node),
-            (false, true) => Actor::mirror(node),
-            (false, false) => Actor::new(node),
-        };
+        let mut actor = if keeps { Actor::mirror(node) } else { Actor::new(node) };
         actor.checker.is_fenced = suspect;
         actor
     }

@@ -41,7 +41,7 @@ use general::{
     at_rest, continents, fallen_silent, mirror_comes_and_goes, one_wrong_clock, operated, relayed,
     soon, swarm,
 };
-use large::{far_values, few_links, two_versions};
+use large::{far_values, few_links};
 use malicious::{
     broken_signature, cite_nothing, equivocation, flood, forgery, strangers, told_twice,
     two_histories,
@@ -90,7 +90,6 @@ pub(crate) static SCENARIOS: [Named; 97] = scenarios! { "mesh", Mesh;
     old_copy "a node is restored from an old copy of its disk" ["disk rewound", "write refused: catching up"];
     few_links "a large mesh in which each node has few links: several crash at once and are replaced as neighbours" ["link not needed", "gap filled", "in sync", "contact added", "event: release"];
     far_values "blobs are read in a large mesh in which no neighbour has them" ["blob read", "blob not found", "content asked", "announces", "event: blob transfer"];
-    two_versions "some nodes of a large mesh run the first protocol version" ["acknowledged", "in sync"];
     speakers "a large mesh lifts the write fence by a sample: a disk is rolled back, one member stays \
          down, and the node with the lost entries returns late" ["disk rewound", "write refused: catching up", "in sync"];
     prune_large "a sparsely connected large mesh prunes without an absent member" ["pruned", "pruned while absent", "in sync"];

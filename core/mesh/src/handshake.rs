@@ -10,8 +10,8 @@
 //!   that it knows.
 //! - **Network.** The id of the mesh's main store. A node of another mesh is refused with that
 //!   reason.
-//! - The parent may also refuse a peer, for example if it is not a member, was removed, or exceeds
-//!   the peer limit.
+//! - The parent may also refuse a peer, for example if it is not a member, was removed, lacks a
+//!   [required feature](feature::REQUIRED), or exceeds the peer limit.
 //!
 //! Additional credentials go into `extension`, which is passed to the parent without being parsed
 //! here. It starts with an invitation, followed by anything that later versions add. An

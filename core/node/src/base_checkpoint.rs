@@ -127,7 +127,7 @@ impl Node {
         }
         for certificate in &store.rest().certificates {
             let stable = checkpoint::Message::Stable(certificate.clone());
-            self.send_checkpoint_message(step, peer, stable);
+            step.fx.send(peer, Message::Checkpoint(stable));
         }
     }
 
@@ -153,7 +153,7 @@ impl Node {
             && !self.checkpoints.peers.contains_key(&peer)
         {
             let proposed = checkpoint::Message::Proposed(pending.certificate.clone());
-            self.send_checkpoint_message(step, peer, proposed);
+            step.fx.send(peer, Message::Checkpoint(proposed));
         }
     }
 

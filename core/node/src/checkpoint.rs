@@ -16,10 +16,9 @@ use alloc::vec::Vec;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, WallTime, earliest};
-use quorate_mesh::handshake::feature;
 use quorate_store::checkpoint::{
-    self, Certificate, Checkpoint, Electorate, MAX_MARKS, MAX_MARKS_AT_FIRST, Mark, Pending,
-    PruneError, RETRY_MS, SNAPSHOT_ROUNDS, Snapshot, SnapshotError, covers, root,
+    self, Certificate, Checkpoint, Electorate, MAX_MARKS, Mark, Pending, PruneError, RETRY_MS,
+    SNAPSHOT_ROUNDS, Snapshot, SnapshotError, covers, root,
 };
 use quorate_store::hash::Hash;
 use quorate_store::hlc::MAX_DRIFT_MS;
@@ -274,25 +273,8 @@ impl Node {
         message: &checkpoint::Message,
     ) {
         for peer in self.peers.open.keys().filter(|peer| Some(**peer) != but) {
-            self.send_checkpoint_message(step, *peer, message.clone());
+            step.fx.send(*peer, Message::Checkpoint(message.clone()));
         }
-    }
-
-    /// Sends a checkpoint message to a peer, unless the peer's version would reject it as too
-    /// large.
-    pub(super) fn send_checkpoint_message(
-        &self,
-        step: &mut Step<'_>,
-        peer: NodeId,
-        message: checkpoint::Message,
-    ) {
-        if let checkpoint::Message::Proposed(it) | checkpoint::Message::Stable(it) = &message
-            && it.checkpoint.marks.len().max(it.signatures.len()) > MAX_MARKS_AT_FIRST
-            && !self.children.handshake.knows(peer, feature::LARGE_CHECKPOINTS)
-        {
-            return;
-        }
-        step.fx.send(peer, Message::Checkpoint(message));
     }
 
     pub(super) fn on_checkpoint_message(
@@ -371,7 +353,7 @@ impl Node {
             Some(current) if (current.certificate.checkpoint.at, current.digest) > rank => {
                 if !current.contradicted {
                     let newer = checkpoint::Message::Proposed(current.certificate.clone());
-                    self.send_checkpoint_message(step, from, newer);
+                    step.fx.send(from, Message::Checkpoint(newer));
                 }
             }
             _ => self.take_pending(step, certificate, None, Some(from)),

@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_mesh::gap;
-use quorate_mesh::handshake::feature;
 use quorate_store::membership::{Act, Membership, State};
 use quorate_store::store::Store;
 
@@ -73,7 +72,7 @@ impl Node {
     pub(super) fn report_expulsions(&self, step: &mut Step<'_>, peer: NodeId) {
         bug!(expulsions_are_not_reported => return);
         let ends: Vec<_> = self.unconfirmed(&peer).take(MAX_REPORTED::get()).collect();
-        if !ends.is_empty() && self.peer_supports(peer, feature::EXPULSIONS) {
+        if !ends.is_empty() {
             step.fx.send(peer, Message::Expel(ends));
         }
     }

@@ -7,10 +7,7 @@ use bytes::Bytes;
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId};
 use quorate_mesh::gap;
-use quorate_mesh::handshake::feature;
-use quorate_mesh::spread::{
-    self, Due, Knows, MAX_NEWS, MAX_NEWS_BYTES, MAX_WORD, News, Plan, Push, Word, tree,
-};
+use quorate_mesh::spread::{self, Due, MAX_NEWS, MAX_NEWS_BYTES, MAX_WORD, News, Plan, Word, tree};
 use quorate_mesh::transfer::Range;
 use quorate_store::entry::Link;
 use quorate_store::store::Store;
@@ -19,17 +16,6 @@ use super::data::Summary;
 use super::{Disconnect, Message, Node, ReadPurpose, Step};
 
 impl Node {
-    /// Registers a newly connected peer for gossip, with the modes that it supports.
-    pub(super) fn open_gossip_peer(&mut self, peer: NodeId) {
-        let knows = |feature| self.children.handshake.knows(peer, feature);
-        let knows = match (knows(feature::OVERLAY), knows(feature::TREES)) {
-            (false, _) => Knows::Push,
-            (true, false) => Knows::Word,
-            (true, true) => Knows::Trees,
-        };
-        self.exchange.spread.open(peer, knows);
-    }
-
     /// Updates gossip's round-trip time for a peer from the failure detector. The overlay measures
     /// it only on a new link, when both ends are busy, whereas the detector measures continuously.
     pub(super) fn refresh_rtt(&mut self, peer: NodeId) {
@@ -61,14 +47,13 @@ impl Node {
         // author's entry.
         let tells = from != self.id() && self.is_large();
         bug!(news_goes_one_hop => if from != self.id() && !tells { return });
-        let push = if tells { Push::ToOlder } else { Push::ToAll };
         bug!(own_entries_give_way => {
             if from == self.id() && self.exchange.transfer.deadline().is_some() { return }
         });
         if tells {
-            self.push_to_children(step, &summary.advanced, &news, from);
+            return self.push_to_children(step, &summary.advanced, &news, from);
         }
-        match self.exchange.spread.plan(news, from, push) {
+        match self.exchange.spread.plan(news, from) {
             Plan::Nothing => {}
             Plan::Sync => self.sync_soon(step),
             Plan::Push(to, news) => {

@@ -1,5 +1,5 @@
-//! Key rotation in the node: switching to a new key, and refusing the peers that cannot follow or
-//! whose key was revoked. The rules are in [`quorate_store::membership::NodeKeys`].
+//! Key rotation in the node: switching to a new key, and refusing the peers whose key was
+//! revoked. The rules are in [`quorate_store::membership::NodeKeys`].
 //!
 //! The host makes a new key durable and then hands it over. The node compares it with the store in
 //! every step, so a rotation that a crash or the write fence has interrupted completes by itself.
@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId};
-use quorate_mesh::handshake::{self, Reason, feature};
+use quorate_mesh::handshake::{self, Reason};
 use quorate_mesh::sync;
 use quorate_store::identity::Identity;
 use quorate_store::store::Store;
@@ -17,37 +17,7 @@ use super::{HAND_OUT_MAX_MS, Message, Node, Step, WriteFence};
 /// Number of syncs per link after which the fork proofs of rotated and revoked keys are sent.
 const PROOF_REPEATS: u8 = 3;
 
-/// The members and mirrors that may be unable to read an entry about keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct KeySupport {
-    /// Those that ran an earlier version when they were last connected.
-    pub outdated: Vec<NodeId>,
-    /// Those that have not been connected since this node started.
-    pub unseen: Vec<NodeId>,
-}
-
 impl Node {
-    /// Returns the other nodes that are not known to support key rotation.
-    #[must_use]
-    pub fn key_support(&self) -> KeySupport {
-        let mut support = KeySupport::default();
-        for node in self.others() {
-            match self.peers.supports_keys.get(node) {
-                Some(true) => {}
-                Some(false) => support.outdated.push(*node),
-                None => support.unseen.push(*node),
-            }
-        }
-        support
-    }
-
-    /// Returns whether the connected `peer` advertised all of these [features](feature).
-    #[must_use]
-    pub fn peer_supports(&self, peer: NodeId, features: u64) -> bool {
-        self.children.handshake.knows(peer, features)
-    }
-
     pub(super) fn set_keys(&mut self, identity: &Identity) {
         self.config.identity.update(identity);
         self.children.providers.identity_mut().update(identity);
@@ -81,14 +51,8 @@ impl Node {
     /// Returns why `peer` must be refused on account of keys, if it must.
     pub(super) fn key_refusal(&self, peer: &NodeId) -> Option<Reason> {
         let members = self.store.as_ref()?.membership();
-        if !members.has_key_statements() {
-            None
-        } else if !self.peer_supports(*peer, feature::KEY_ROTATION) {
-            Some(Reason::TooOld)
-        } else {
-            // `Removed` would tell the node that it can never return.
-            members.is_revoked(peer).then_some(Reason::NotAMember)
-        }
+        // `Removed` would tell the node that it can never return.
+        members.is_revoked(peer).then_some(Reason::NotAMember)
     }
 
     /// Applies a change of the members' keys.

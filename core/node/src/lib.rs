@@ -113,7 +113,6 @@ use sealing::LateKeys;
 pub use checkpoint::Proposal;
 pub use counters::{Counters, GossipCounters};
 pub use image::Image;
-pub use keys::KeySupport;
 pub use message::{
     Body, Command, Contact, Disconnect, Event, Holds, JoinError, Message, Notice, Plan, Record,
     RestRecord, Shown, StoreRecord, WatchUpdate,

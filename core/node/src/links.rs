@@ -60,8 +60,6 @@ pub(super) struct Peers {
     pub(super) newcomer: Option<NodeId>,
     /// The time before which no further [`Message::Seek`] is sent. This also drops its duplicates.
     pub(super) seeks_from: Time,
-    /// Whether each admitted peer supported key rotation when it last connected.
-    pub(super) supports_keys: CowMap<NodeId, bool>,
     /// On a mirror, the nodes that have a lease on the store.
     pub(super) owners: Vec<NodeId>,
     /// On a mirror, the expulsions that each open peer has reported and that are not applied yet.
@@ -287,10 +285,8 @@ impl Node {
         self.peers.forgeries.retain(|_, forgeries| !forgeries.is_over(step.cx.now));
         let forger = self.peers.forgeries.get(&peer).is_some_and(|of| of.count >= MAX_FORGERIES);
         let reason = reason.or_else(|| forger.then_some(Reason::Misbehaved));
-        if reason.is_none() {
-            let supports_keys = self.peer_supports(peer, feature::KEY_ROTATION);
-            self.peers.supports_keys.insert(peer, supports_keys);
-        }
+        let is_too_old = !self.children.handshake.knows(peer, feature::REQUIRED);
+        let reason = reason.or(is_too_old.then_some(Reason::TooOld));
         let reason = reason.or_else(|| self.key_refusal(&peer));
         if let Some(reason) = reason {
             let refuse = handshake::Command::Refuse { peer, reason };
@@ -300,15 +296,13 @@ impl Node {
         self.peers.open.insert(peer, Peer { invitation, ..Peer::default() });
         self.peers.recent_disconnects.retain(|(other, ..)| *other != peer);
         self.report_expulsions(step, peer);
-        self.open_gossip_peer(peer);
+        self.exchange.spread.open(peer);
         self.exchange.transfer.open(peer);
         self.feed_detector(step, Input::Link { peer, up: true });
         self.feed_sync(step, Input::Link { peer, up: true });
         self.feed_gap(step, Input::Link { peer, up: true });
         self.cluster_link_opened(step, peer);
-        if self.children.handshake.knows(peer, feature::CONTENT) {
-            self.feed_content(step, Input::Link { peer, up: true });
-        }
+        self.feed_content(step, Input::Link { peer, up: true });
         self.provider_opened(step, peer);
         self.neighbour_opened(step, peer);
         self.send_contacts(step, peer);

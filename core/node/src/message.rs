@@ -51,18 +51,17 @@ pub enum Message {
     Checkpoint(checkpoint::Message),
     /// Whether the sender is out of space and accepts no more entries.
     Full(bool),
-    /// The overlay of a large mesh. Sent only to peers that support the overlay.
+    /// The overlay of a large mesh.
     Overlay(overlay::Message),
-    /// An announcement of new entries (IHAVE). Sent only to peers that support the overlay.
+    /// An announcement of new entries (IHAVE).
     Word(Word),
-    /// Blob transfer. Sent only to peers that support it.
+    /// Blob transfer.
     Content(content::Message),
-    /// Announcements of blob providers. Sent only to peers that support them.
+    /// Announcements of blob providers.
     Providers(providers::Message),
-    /// Maintenance of the per-author broadcast trees. Sent only to peers that support them.
+    /// Maintenance of the per-author broadcast trees.
     Tree(tree::Message),
-    /// Asks a node whose address is unknown to dial the sender. It is flooded through a large mesh,
-    /// to the peers that support it.
+    /// Asks a node whose address is unknown to dial the sender. It is flooded through a large mesh.
     Seek {
         /// The node that is to dial.
         node: NodeId,
@@ -71,7 +70,7 @@ pub enum Message {
         /// How many more times the message is relayed.
         hops: u8,
     },
-    /// Reports expelled keys, each with its last valid sequence number, to a mirror that supports it.
+    /// Reports expelled keys, each with its last valid sequence number, to a mirror.
     Expel(Vec<(NodeId, u64)>),
     /// The items of a [`Message::Expel`] that the mirror has durably applied.
     Expelled(Vec<(NodeId, u64)>),

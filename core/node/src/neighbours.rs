@@ -3,13 +3,13 @@
 //!
 //! In a small mesh all members are connected, and the host keeps dialling each. In a large mesh the
 //! overlay decides which peers to dial, and the host dials them until the link is lost or no longer
-//! needed. Links to older peers without overlay support are left open. So are links to the members
-//! of this node's cluster, which must be able to reach each other.
+//! needed. Links to the members of this node's cluster are left open, because they must be able to
+//! reach each other.
 
 use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId};
-use quorate_mesh::handshake::{MAX_ADDRESS, feature};
+use quorate_mesh::handshake::MAX_ADDRESS;
 use quorate_mesh::overlay;
 use quorate_mesh::spread::distance::MANY;
 
@@ -23,9 +23,7 @@ const SEEK_PAUSE_MS: u64 = 500;
 impl Node {
     /// Returns whether the overlay manages the link to `peer`, and may therefore close it.
     fn is_neighbour(&self, peer: &NodeId) -> bool {
-        self.children.handshake.knows(*peer, feature::OVERLAY)
-            && !self.always_connected(peer)
-            && self.peers.newcomer != Some(*peer)
+        !self.always_connected(peer) && self.peers.newcomer != Some(*peer)
     }
 
     /// Returns whether this node always maintains a link to `peer`.
@@ -127,7 +125,7 @@ impl Node {
         self.peers.seeks_from = step.cx.now.after_ms(SEEK_PAUSE_MS);
         let handshake = &self.children.handshake;
         for &peer in self.peers.open.keys().filter(|peer| ![from, by.node].contains(peer)) {
-            if handshake.knows(peer, feature::SEEKING) && handshake.leads_there(peer, &by.address) {
+            if handshake.leads_there(peer, &by.address) {
                 step.fx.send(peer, Message::Seek { node, by: by.clone(), hops });
             }
         }

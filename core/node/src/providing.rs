@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 
 use quorate_content as content;
 use quorate_machine::{Input, NodeId};
-use quorate_mesh::handshake::feature;
 use quorate_mesh::{overlay, providers};
 use quorate_store::hash::Hash;
 use quorate_store::membership::State;
@@ -36,10 +35,7 @@ impl Node {
     }
 
     pub(super) fn provider_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        if self.children.handshake.knows(peer, feature::PROVIDERS)
-            && !self.mirror_mode
-            && !self.is_mirror(&peer)
-        {
+        if !self.mirror_mode && !self.is_mirror(&peer) {
             self.feed_providers(step, Input::Link { peer, up: true });
         }
     }

@@ -19,8 +19,6 @@
 use alloc::vec::Vec;
 
 use quorate_machine::{Cx, NodeId};
-use quorate_mesh::handshake::{self, Handshake};
-use quorate_store::hash::Hash;
 use rand_core::Rng;
 
 use super::{Contact, MAX_CONTACTS_SENT, Node};
@@ -55,11 +53,9 @@ impl Node {
         self.sampling = SamplingConfig { small, sample_size: speakers };
     }
 
-    /// Makes a new node advertise exactly these [features](quorate_mesh::handshake::feature): fewer
-    /// to simulate an earlier version, or also those of its host.
-    pub fn know_only(&mut self, features: u64) {
-        let introduction = handshake::Config::new(Hash::ZERO, self.config.address.clone());
-        self.children.handshake = Handshake::new(handshake::Config { features, ..introduction });
+    /// Advertises further [features](quorate_mesh::handshake::feature), which the host provides.
+    pub fn advertise(&mut self, features: u64) {
+        self.children.handshake.advertise(features);
     }
 
     /// Iterates over the other members and the mirrors.

@@ -12,12 +12,8 @@ use quorate_store::membership::State;
 
 use super::{Node, PARTING_MS, Step};
 
-/// The handshake bit that advertises each feature level above the first, in ascending order.
-const LEVEL_BITS: [(Level, u64); Level::LATEST.number() as usize - 1] = [
-    (Level::V2, feature::CLUSTER_LEVEL_2),
-    (Level::V3, feature::CLUSTER_LEVEL_3),
-    (Level::V4, feature::CLUSTER_LEVEL_4),
-];
+// Every admitted peer supports level 4. A higher level needs a feature bit, which `cluster_link_opened` reads.
+const _: () = assert!(matches!(Level::LATEST, Level::V4));
 
 impl Node {
     /// See [`Cluster::attach_snapshot_disk`](cluster::Cluster::attach_snapshot_disk).
@@ -28,7 +24,7 @@ impl Node {
     /// See [`Cluster::restore_seal`](cluster::Cluster::restore_seal).
     pub fn restore_seal(&mut self, seal: cluster::Seal, is_original: bool) {
         self.children.cluster.restore_seal(seal, is_original);
-        self.children.handshake.advertise(feature::CLUSTER_EXTENSIONS);
+        self.advertise(feature::CLUSTER_EXTENSIONS);
     }
 
     /// See [`Cluster::rising_on_request`](cluster::Cluster::rising_on_request).
@@ -36,11 +32,9 @@ impl Node {
         self.children.cluster = self.children.cluster.clone().rising_on_request();
     }
 
-    /// Notifies the cluster of a new link, and of the feature level that the peer advertised in its
-    /// handshake.
+    /// Notifies the cluster of a new link, and of what the peer supports.
     pub(super) fn cluster_link_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        let highest = LEVEL_BITS.iter().rfind(|(_, bit)| self.children.handshake.knows(peer, *bit));
-        let level = highest.map_or(Level::V1, |(level, _)| *level).number();
+        let level = Level::V4.number();
         self.feed_cluster(step, Input::Command(cluster::Command::PeerLevel { peer, level }));
         if self.children.handshake.knows(peer, feature::CLUSTER_EXTENSIONS) {
             self.children.cluster.enable_extensions(peer);

@@ -56,9 +56,6 @@ pub use exchange::{
 /// Maximum number of chains that a checkpoint covers, and of its signatures. A checkpoint is sent
 /// as one message, with about 110 bytes per chain and 96 per signature.
 pub const MAX_MARKS: usize = 16_384;
-/// The limit on chains and signatures for peers that do not advertise `feature::LARGE_CHECKPOINTS`
-/// in the handshake. They reject a larger checkpoint as malformed.
-pub const MAX_MARKS_AT_FIRST: usize = 4_096;
 /// The domain-separation prefix of the message that a checkpoint signature signs.
 const FORMAT: [u8; 4] = *b"QC01";
 

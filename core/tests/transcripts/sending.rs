@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::{NodeId, Time, WallTime};
-use quorate_core::spread::{Knows, MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Push, Spread};
+use quorate_core::spread::{MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Spread};
 use quorate_core::store::{Change, Founding, Store};
 use quorate_core::transfer::{
     FIRST_PAGE_BYTES, LEAST_BYTES_PER_MS, Message, Range, STALL_MS, Transfer, WINDOW,
@@ -16,7 +16,7 @@ const PEER: NodeId = NodeId([9; 32]);
 fn small_batches_are_pushed_and_large_ones_are_left_to_sync() {
     let [a, b, c] = [1, 2, 3].map(|n| NodeId([n; 32]));
     let mut spread = Spread::default();
-    [a, b, c].into_iter().for_each(|peer| spread.open(peer, Knows::Word));
+    [a, b, c].into_iter().for_each(|peer| spread.open(peer));
     spread.close(&c);
     let entries = |count: usize, bytes: usize| vec![Bytes::from(vec![0; bytes]); count];
     for (count, bytes, is_pushed) in [
@@ -29,12 +29,12 @@ fn small_batches_are_pushed_and_large_ones_are_left_to_sync() {
     ] {
         let news = entries(count, bytes);
         let plan = if is_pushed { Plan::Push(vec![b], News(news.clone())) } else { Plan::Sync };
-        assert_eq!(spread.plan(news, a, Push::ToAll), plan, "{count} of {bytes} bytes");
+        assert_eq!(spread.plan(news, a), plan, "{count} of {bytes} bytes");
     }
-    assert_eq!(spread.plan(vec![], a, Push::ToAll), Plan::Nothing);
+    assert_eq!(spread.plan(vec![], a), Plan::Nothing);
     spread.close(&b);
     assert_eq!(
-        spread.plan(entries(1, 1), a, Push::ToAll),
+        spread.plan(entries(1, 1), a),
         Plan::Nothing,
         "an entry is not pushed to its sender"
     );

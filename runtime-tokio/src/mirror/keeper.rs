@@ -25,14 +25,13 @@ use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
-use quorate_machine::NodeId;
 use quorate_mirror::{Command, Event};
 use quorate_node::{Contact, Node as Machine};
 use quorate_store::store::Founding;
@@ -83,9 +82,6 @@ const REMOVAL_PAUSE_FACTOR: u32 = 50;
 /// Maximum pause between two store removals.
 const MAX_REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 
-/// The members of each mirrored store that cannot follow a rotation of the mirror's key.
-pub(super) type OutdatedPeers = Arc<Mutex<SortedMap<Hash, Vec<NodeId>>>>;
-
 /// Resources shared by the nodes of all mirrored stores.
 #[derive(Clone, Debug)]
 pub(super) struct MirrorContext {
@@ -93,7 +89,6 @@ pub(super) struct MirrorContext {
     pub(super) streams: Streams,
     pub(super) keys: Arc<SharedKeys>,
     pub(super) bucket: Option<Arc<Bucket>>,
-    pub(super) outdated: OutdatedPeers,
     pub(super) addresses: Arc<Addresses>,
     /// The directory that contains all mirrored stores.
     pub(super) dir: PathBuf,
@@ -342,7 +337,6 @@ impl MirrorReconciler {
     async fn stop(&mut self, store: &Hash) {
         self.closed.remove(store);
         self.dormant.remove(store);
-        self.context.outdated.lock().unwrap_or_else(PoisonError::into_inner).remove(store);
         if let Some(served) = self.served.remove(store) {
             close(*store, served.running).await;
         }
@@ -404,13 +398,6 @@ impl MirrorReconciler {
             let active = served.was_used().await;
             if served.was_read().await {
                 self.books.command(Command::Served(store)).await?;
-            }
-            if let Ok(support) = served.node.query(Machine::key_support).await {
-                let mut outdated =
-                    self.context.outdated.lock().unwrap_or_else(PoisonError::into_inner);
-                outdated.remove(&store);
-                outdated
-                    .extend((!support.outdated.is_empty()).then_some((store, support.outdated)));
             }
             if served.reported_bytes != bytes || active {
                 served.reported_bytes = bytes;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use quorate_content::shape::{BLOCK_GROUPS, Part, Shape, hashes};
 use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
-use quorate_mesh::handshake::feature;
 use quorate_mirror::inventory::{Inventory, Item, MAX_ITEMS, PAGE_ITEMS, Update};
 use quorate_node::blob_collector::sees_all_references;
 use quorate_node::{Contact, Node as Machine};
@@ -192,15 +191,14 @@ impl Client<'_> {
     }
 }
 
-/// Returns the store's ID, whether it has mirrors, and the connected ones that can keep blobs.
+/// Returns the store's ID, whether it has mirrors, and the connected ones.
 fn mirrors(machine: &Machine) -> Option<(Hash, bool, Vec<Contact>)> {
     let (store, members) = (machine.store()?.id(), machine.store()?.membership());
     let is_mirror = |node: &NodeId| members.get(node).is_some_and(|it| it.state == State::Mirror);
     let known: Vec<&Contact> = machine.contacts().filter(|it| is_mirror(&it.node)).collect();
     let may_list = members.is_active(&machine.id());
-    let usable = known
-        .iter()
-        .filter(|it| may_list && machine.peer_supports(it.node, feature::MIRRORED_BLOBS));
+    let is_open = |node: NodeId| machine.peers().iter().any(|peer| peer.node == node && peer.open);
+    let usable = known.iter().filter(|it| may_list && is_open(it.node));
     Some((store, !known.is_empty(), usable.map(|it| (*it).clone()).collect()))
 }
 

@@ -69,9 +69,7 @@ use bucket::{Bucket, BucketStatus, ObjectStore};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
 pub(crate) use keeper::Maintenance;
-use keeper::{
-    MaintenanceRequest, MirrorContext, MirrorReconciler, OpenStore, OutdatedPeers, SurveyError,
-};
+use keeper::{MaintenanceRequest, MirrorContext, MirrorReconciler, OpenStore, SurveyError};
 use own::Owner;
 use sharing::Sharing;
 pub use tokens::TokenError;
@@ -91,7 +89,6 @@ pub struct Mirror {
     node: Node,
     owner: Arc<Owner>,
     bucket: Option<Arc<Bucket>>,
-    outdated: OutdatedPeers,
     tokens: Arc<TokenList>,
     /// The control plane's log and its spare.
     pub(crate) probes: Vec<Probe>,
@@ -215,7 +212,7 @@ impl Mirror {
             bucket.filter(|_| terms.is_some()).map(|objects| Bucket::new(objects, node.id()));
         let (sender, receiver) = mpsc::channel(MAX_REQUESTS);
         let (maintenance, repairs) = mpsc::channel(1);
-        let (streams, outdated) = (Streams::new(identity, rooms.clone()), OutdatedPeers::default());
+        let streams = Streams::new(identity, rooms.clone());
         if let Some(terms) = terms {
             // Load the tokens before any owner is admitted. Admission starts only after the disk
             // scan.
@@ -236,7 +233,6 @@ impl Mirror {
                 addresses: node.addresses(),
                 dir,
                 bucket: bucket.clone(),
-                outdated: Arc::clone(&outdated),
             };
             let reconciler = MirrorReconciler::new(context, disk, handle.clone(), wishes);
             reconciler.survey().await?;
@@ -251,7 +247,6 @@ impl Mirror {
             node,
             owner,
             bucket,
-            outdated,
             tokens,
             probes,
             maintenance,
@@ -325,13 +320,6 @@ impl Mirror {
     #[must_use]
     pub fn blobs(&self) -> BTreeMap<(Hash, NodeId), BlobStatus> {
         self.owner.blobs.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Returns the members of mirrored stores that have connected with a version without key rotation.
-    #[must_use]
-    pub fn outdated_peers(&self) -> Vec<NodeId> {
-        let outdated = self.outdated.lock().unwrap_or_else(PoisonError::into_inner);
-        outdated.values().flatten().copied().collect()
     }
 
     /// Returns the state of this mirror's bucket, if it has one.

@@ -71,16 +71,6 @@ impl SharedKeys {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// These nodes run a version without key rotation.
-    #[error("{} must be upgraded first: earlier versions cannot follow a change of keys", names(.0))]
-    Outdated(Vec<NodeId>),
-    /// These nodes have not been connected since this one started, so their version is unknown.
-    #[error(
-        "{} may run an earlier version, which cannot follow a change of keys: wait until connected, \
-         or pass --force if all nodes are upgraded",
-        names(.0)
-    )]
-    Unseen(Vec<NodeId>),
     /// That node is not a member.
     #[error("{} is not a member of this mesh", .0.short())]
     NotAMember(NodeId),
@@ -110,16 +100,6 @@ pub enum KeyError {
 impl<E: Into<NodeError>> From<E> for KeyError {
     fn from(error: E) -> KeyError {
         KeyError::Node(Box::new(error.into()))
-    }
-}
-
-fn names(nodes: &[NodeId]) -> String {
-    const SHOWN: usize = 10;
-    let shown: Vec<String> =
-        nodes.iter().take(SHOWN).map(|node| node.short().to_string()).collect();
-    match nodes.len().saturating_sub(SHOWN) {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 
@@ -164,31 +144,13 @@ impl Node {
         self.about.keys.tls.clone()
     }
 
-    /// Checks that all members and mirrors of this store can follow a change of keys. With `force`,
-    /// those that have not been connected are assumed to.
-    ///
-    /// # Errors
-    ///
-    /// Names the nodes that cannot, or may not.
-    pub async fn check_key_support(&self, force: bool) -> Result<(), KeyError> {
-        let support = self.query(Machine::key_support).await?;
-        if !support.outdated.is_empty() {
-            Err(KeyError::Outdated(support.outdated))
-        } else if !support.unseen.is_empty() && !force {
-            Err(KeyError::Unseen(support.unseen))
-        } else {
-            Ok(())
-        }
-    }
-
     /// Replaces this node's key with a new one, in all of its stores. Peers accept the previous key
     /// for `window`. Once this returns, the rotation completes even if the node is killed.
     ///
     /// # Errors
     ///
-    /// Fails if [`check_key_support`](Node::check_key_support) does, or the key file cannot be changed.
-    pub async fn rotate_key(&self, window: Duration, force: bool) -> Result<KeyChain, KeyError> {
-        self.check_key_support(force).await?;
+    /// Fails if the key file cannot be changed.
+    pub async fn rotate_key(&self, window: Duration) -> Result<KeyChain, KeyError> {
         let (node, dir) =
             (self.clone(), self.about.keys.dir.clone().ok_or(KeyFileError::External)?);
         let window_ms = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
@@ -206,8 +168,8 @@ impl Node {
     }
 
     /// Rotates to the newest key of `identity`, for a node whose keys
-    /// [the caller supplies](super::data_dir::DataDir::open_with_keys). The caller must first
-    /// [check](Node::check_key_support) the peers, and supply the same keys at every later start.
+    /// [the caller supplies](super::data_dir::DataDir::open_with_keys). The caller must
+    /// supply the same keys at every later start.
     ///
     /// # Errors
     ///
@@ -302,8 +264,6 @@ impl Node {
         node: NodeId,
         plan: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> Result<T, KeyError> {
-        // A stolen key cannot wait for members that are offline.
-        self.check_key_support(true).await?;
         let check = move |machine: &Machine| {
             let store = machine.store().ok_or(WriteError::NotAMember)?;
             let member = store.membership().get(&node).filter(|it| !it.mirror);

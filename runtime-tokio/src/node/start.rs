@@ -372,7 +372,7 @@ fn machine(
 ) -> Machine {
     let mut machine = Machine::new(config);
     if crate::trace::tracer().is_some() {
-        machine.know_only(feature::ALL | feature::TRACE_CONTEXT);
+        machine.advertise(feature::TRACE_CONTEXT);
     }
     machine.configure_cluster(cluster);
     machine.announce_cluster_changes();

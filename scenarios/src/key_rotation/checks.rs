@@ -15,7 +15,7 @@ use quorate_sim::{System as _, View, mismatch};
 
 use super::thief::Forgery;
 use super::{APPROVED, COUNTER, DEPARTING, FOUNDER_APPROVED, JOINER, KEPT_SECRET, KeyRotation};
-use super::{MIRROR, ORIGINAL, OUTDATED, RESUMED, Response, Stage, UNDONE, store};
+use super::{MIRROR, ORIGINAL, RESUMED, Response, Stage, UNDONE, store};
 
 /// What a node knows of the members, their keys and their chains.
 type Roster<'a> = (Vec<(NodeId, Member, u64)>, &'a BTreeMap<NodeId, NodeKeys>);
@@ -45,7 +45,6 @@ impl KeyRotation {
         (0..self.nodes()).filter(|node| match *node {
             DEPARTING => self.setup.departure.is_none(),
             JOINER => self.setup.joins_at.is_some() || matches!(self.stage, Stage::Closing { .. }),
-            MIRROR => !self.setup.is_mirror_outdated,
             _ => true,
         })
     }
@@ -235,31 +234,6 @@ impl KeyRotation {
             view.mark(KEPT_SECRET);
         }
         Ok(())
-    }
-
-    pub(super) fn check_outdated_peer(
-        &self,
-        node: usize,
-        view: &View<'_, Self>,
-    ) -> Result<(), String> {
-        if !self.setup.is_mirror_outdated || node == MIRROR {
-            return Ok(());
-        }
-        let (Some(process), Some(store)) = (view.machine(node), store(view, node)) else {
-            return Ok(());
-        };
-        let (members, mirror) = (store.membership(), self.id(MIRROR));
-        let is_open = || process.node.peers().iter().any(|peer| peer.node == mirror && peer.open);
-        if !view.linked(node, MIRROR) || !members.may_hold(&mirror) || !is_open() {
-            Ok(())
-        } else if members.has_key_statements() {
-            Err(format!("an outdated peer must be refused: node {node} stays connected"))
-        } else if process.node.key_support().outdated == [mirror] {
-            view.mark(OUTDATED);
-            Ok(())
-        } else {
-            Err(format!("an outdated peer must be reported: node {node} does not"))
-        }
     }
 
     /// Checks that `node` would start with its present members and keys, both from its whole log and

@@ -14,7 +14,7 @@ use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effects, Input, Lift, Machine, Never, NodeId, Time, earliest};
 use quorate_core::overlay::{self, Overlay};
 use quorate_core::providers::{self, Providers};
-use quorate_core::spread::{self, Due, Knows, Spread, Word, tree};
+use quorate_core::spread::{self, Due, Spread, Word, tree};
 
 use super::messages::{MemberCommand, MemberEvent, MemberMessage, ServePolicy};
 
@@ -358,7 +358,7 @@ impl Member {
 
     fn link(&mut self, step: &mut MemberStep<'_>, peer: NodeId, up: bool) {
         if up {
-            self.spread.open(peer, Knows::Trees);
+            self.spread.open(peer);
             self.send_version_vector(step, peer);
         } else {
             self.spread.close(&peer);

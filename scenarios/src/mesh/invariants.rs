@@ -21,12 +21,6 @@ impl Mesh {
             );
         }
         store.map_or(Ok(()), |store| self.check_history(node, store))?;
-        if let Some(unknown) = view.machine(node).and_then(|actor| actor.unknown.as_ref()) {
-            return Err(format!(
-                "a node must be sent only messages that its version supports: node {node}, of the \
-                 first version, got {unknown:?}"
-            ));
-        }
         if let Some(wrong) = view.machine(node).and_then(|actor| actor.checker.violation.as_ref()) {
             return Err(format!("{wrong} (at node {node})"));
         }

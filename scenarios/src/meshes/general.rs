@@ -89,8 +89,7 @@ pub(super) fn soon(seed: u64) -> (Mesh, Plan<Op>) {
     (mesh, plan)
 }
 
-/// A healthy mesh connected only in a line. It may count as large, and may then include a
-/// first-version node.
+/// A healthy mesh connected only in a line. It may count as large.
 pub(super) fn relayed(seed: u64) -> (Mesh, Plan<Op>) {
     const NODES: u64 = 4;
     let (mut mesh, mut plan) = mesh(NODES as usize, Plan::calm(at(24)));
@@ -98,7 +97,6 @@ pub(super) fn relayed(seed: u64) -> (Mesh, Plan<Op>) {
     (plan.topology, plan.poll_us, mesh.ops_from) = (Topology::Line, secs(1), at(8));
     (mesh.ops, mesh.expect.healthy_network, mesh.expect.relays) = (20, true, true);
     mesh.few = (seed % 2 == 1).then_some((2, 2));
-    mesh.older.extend((seed % 6 == 3).then(|| rng.below(NODES) as usize));
     let by = rng.below(NODES) as usize;
     // This is the last write, so no later entry would reveal a gap.
     plan = plan.op(at(23), by, Op::Import(rng.below(140) as u32));

@@ -5,19 +5,6 @@ use quorate_sim::{Fault, Plan, Rng, secs};
 use super::{at, mesh};
 use crate::mesh::{Mesh, Op, OperatorAction};
 
-/// Some nodes run the first protocol version, which has no overlay. They stay linked to all nodes
-/// and receive eager pushes.
-pub(super) fn two_versions(seed: u64) -> (Mesh, Plan<Op>) {
-    const NODES: usize = 12;
-    let (mut mesh, mut plan) = mesh(NODES, Plan::calm(at(30)));
-    (mesh.ops, mesh.few, mesh.dials) = (30, Some((6, 3)), true);
-    let mut rng = Rng::stream(seed, "two versions", 0);
-    mesh.older = (0..2 + rng.below(4)).map(|_| rng.below(NODES as u64) as usize).collect();
-    let node = 1 + rng.below(NODES as u64 - 1) as usize;
-    plan = plan.fault(at(10), Fault::crash(node).lasting(secs(5)));
-    (mesh, plan)
-}
-
 /// All nodes start fully connected and thin out their links. Then several crash at once, and one is
 /// isolated.
 pub(super) fn few_links(seed: u64) -> (Mesh, Plan<Op>) {

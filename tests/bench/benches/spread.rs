@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_bench::{rounds, timed};
 use quorate_core::machine::{Cx, NodeId, Time, WallTime};
 use quorate_core::overlay::LINKS;
-use quorate_core::spread::{Knows, Spread};
+use quorate_core::spread::Spread;
 
 const AUTHORS: u64 = 100;
 const ENTRIES: u64 = 200_000;
@@ -34,7 +34,7 @@ fn id(n: u64) -> NodeId {
 fn spread(words: bool) -> Duration {
     let peers: Vec<NodeId> = (1..=LINKS as u64).map(|n| id(AUTHORS + n)).collect();
     let mut spread = Spread::default();
-    peers.iter().for_each(|peer| spread.open(*peer, Knows::Trees));
+    peers.iter().for_each(|peer| spread.open(*peer));
     let (took, ()) = timed(|| {
         for n in 0..ENTRIES {
             let (author, height, now) = (id(n % AUTHORS), 1 + n / AUTHORS, Time(n * APART_US));

@@ -10,57 +10,17 @@ use serde::{Deserialize, Serialize};
 /// Feature bits: optional capabilities beyond those of a protocol version. A bit is never reused
 /// with a different meaning.
 pub mod feature {
-    /// The node reconciles version vectors with rateless sketches.
-    pub const SYNC_SKETCH: u64 = 1 << 0;
-    /// The node accepts new entries by eager push.
-    pub const PUSH: u64 = 1 << 1;
-    /// The node accepts checkpoints with more than 4,096 chains or signatures.
-    pub const LARGE_CHECKPOINTS: u64 = 1 << 2;
-    /// In a large mesh, the node connects to only some members, announces new entries to them, and
-    /// requests those that it is missing.
-    pub const OVERLAY: u64 = 1 << 3;
-    /// The node stores blobs outside its log and serves them.
-    pub const CONTENT: u64 = 1 << 4;
-    /// The node relays provider announcements.
-    pub const PROVIDERS: u64 = 1 << 5;
-    /// In a large mesh, the node eagerly pushes the entries of busy authors to peers that request
-    /// it.
-    pub const TREES: u64 = 1 << 6;
-    /// The node supports cluster feature level 2.
-    pub const CLUSTER_LEVEL_2: u64 = 1 << 7;
+    /// Bits 0 to 7, 9 to 11 and 13 to 15, which every node has had since version 0.2. Version 0.3 checks
+    /// them one by one, so they are still advertised. A peer that lacks one is refused as too old.
+    pub const REQUIRED: u64 = 0b1110_1110_1111_1111;
     /// The node's host accepts a trace context after a message in the same frame. Only a host that
     /// records traces advertises it, so it is not part of [`ALL`].
     pub const TRACE_CONTEXT: u64 = 1 << 8;
-    /// The node reads entries that rotate and revoke keys, and accepts a rotated key in TLS.
-    pub const KEY_ROTATION: u64 = 1 << 9;
-    /// As a mirror, the node stores the blobs that members list.
-    pub const MIRRORED_BLOBS: u64 = 1 << 10;
-    /// The node supports cluster feature level 3.
-    pub const CLUSTER_LEVEL_3: u64 = 1 << 11;
     /// The node decodes the consensus messages of adaptive timing and of repair. Only a host that
     /// stores the journal's seal advertises it, so it is not part of [`ALL`].
     pub const CLUSTER_EXTENSIONS: u64 = 1 << 12;
-    /// The node supports cluster feature level 4.
-    pub const CLUSTER_LEVEL_4: u64 = 1 << 13;
-    /// In a large mesh, the node relays a leader's search for a node that is to join its cluster.
-    pub const SEEKING: u64 = 1 << 14;
-    /// As a member, the node reports expulsions to mirrors. As a mirror, it applies them.
-    pub const EXPULSIONS: u64 = 1 << 15;
     /// All features that the state machines support.
-    pub const ALL: u64 = SYNC_SKETCH
-        | PUSH
-        | LARGE_CHECKPOINTS
-        | OVERLAY
-        | CONTENT
-        | PROVIDERS
-        | TREES
-        | CLUSTER_LEVEL_2
-        | KEY_ROTATION
-        | MIRRORED_BLOBS
-        | CLUSTER_LEVEL_3
-        | CLUSTER_LEVEL_4
-        | SEEKING
-        | EXPULSIONS;
+    pub const ALL: u64 = REQUIRED;
 }
 
 /// The parameters that a node sends about itself in a handshake.
@@ -118,7 +78,8 @@ pub enum Reason {
     /// The introduction is invalid: it exceeds a limit, or its minimum version is above its
     /// maximum.
     Malformed,
-    /// The refused node's highest version is below the refusing node's minimum.
+    /// The refused node's highest version is below the refusing node's minimum, or it lacks a
+    /// [required feature](feature::REQUIRED).
     TooOld,
     /// The refused node's minimum version is above the refusing node's highest.
     TooNew,

@@ -9,8 +9,8 @@ use super::*;
 const ME: NodeId = NodeId([1; 32]);
 const BEN: NodeId = NodeId([2; 32]);
 const CLEO: NodeId = NodeId([3; 32]);
-/// An older peer that does not support IHAVE.
-const OLD: NodeId = NodeId([4; 32]);
+/// A peer that has disconnected.
+const GONE: NodeId = NodeId([4; 32]);
 const AUTHOR: NodeId = NodeId([9; 32]);
 const NOW: Time = Time(1_000_000);
 
@@ -20,7 +20,7 @@ fn peer(n: u8) -> NodeId {
 
 fn among(peers: &[u8]) -> Spread {
     let mut spread = Spread::default();
-    peers.iter().for_each(|n| spread.open(peer(*n), Knows::Push));
+    peers.iter().for_each(|n| spread.open(peer(*n)));
     spread
 }
 
@@ -33,18 +33,18 @@ fn entries_are_pushed_to_all_but_the_sender() {
     let mut spread = among(&[1, 2, 3]);
     let news = entries(2, 10);
     let pushed = |to: &[u8]| Plan::Push(to.iter().copied().map(peer).collect(), News(news.clone()));
-    assert_eq!(spread.plan(news.clone(), peer(2), Push::ToAll), pushed(&[1, 3]));
-    assert_eq!(spread.plan(news.clone(), peer(9), Push::ToAll), pushed(&[1, 2, 3]));
+    assert_eq!(spread.plan(news.clone(), peer(2)), pushed(&[1, 3]));
+    assert_eq!(spread.plan(news.clone(), peer(9)), pushed(&[1, 2, 3]));
     spread.close(&peer(1));
-    assert_eq!(spread.plan(news.clone(), peer(9), Push::ToAll), pushed(&[2, 3]));
-    assert_eq!(spread.plan(Vec::new(), peer(9), Push::ToAll), Plan::Nothing);
-    assert_eq!(among(&[2]).plan(news.clone(), peer(2), Push::ToAll), Plan::Nothing);
+    assert_eq!(spread.plan(news.clone(), peer(9)), pushed(&[2, 3]));
+    assert_eq!(spread.plan(Vec::new(), peer(9)), Plan::Nothing);
+    assert_eq!(among(&[2]).plan(news.clone(), peer(2)), Plan::Nothing);
 }
 
 #[test]
 fn a_large_batch_is_synced_instead_of_pushed() {
     let is_pushed = |count, bytes| {
-        let plan = among(&[1]).plan(entries(count, bytes), peer(2), Push::ToAll);
+        let plan = among(&[1]).plan(entries(count, bytes), peer(2));
         assert!(plan == Plan::Sync || matches!(plan, Plan::Push(..)));
         plan != Plan::Sync
     };
@@ -55,22 +55,7 @@ fn a_large_batch_is_synced_instead_of_pushed() {
 }
 
 fn spread() -> Spread {
-    let mut spread = Spread::default();
-    for (peer, knows) in [(BEN, Knows::Trees), (CLEO, Knows::Trees), (OLD, Knows::Push)] {
-        spread.open(peer, knows);
-    }
-    spread
-}
-
-#[test]
-fn an_entry_is_pushed_to_all_or_only_to_older_peers() {
-    let (spread, entries) = (spread(), vec![Bytes::from_static(b"entry")]);
-    let news = News(entries.clone());
-    let push = |from, push| spread.plan(entries.clone(), from, push);
-    assert_eq!(push(BEN, Push::ToAll), Plan::Push(vec![CLEO, OLD], news.clone()));
-    assert_eq!(push(ME, Push::ToOlder), Plan::Push(vec![OLD], news));
-    assert_eq!(push(OLD, Push::ToOlder), Plan::Nothing);
-    assert_eq!(spread.plan(vec![entries[0].clone(); 65], ME, Push::ToAll), Plan::Sync);
+    among(&[2, 3])
 }
 
 /// Delivers an entry from `from`, and returns the peers to which it is pushed.
@@ -100,18 +85,16 @@ fn with_parent_ben() -> (Spread, Time) {
 #[test]
 fn ihaves_are_batched_after_the_first_and_skip_peers_with_the_entry() {
     let mut spread = spread();
-    spread.open(BEN, Knows::Word);
-    spread.open(CLEO, Knows::Word);
     deliver(&mut spread, CLEO, 1, NOW);
     assert_eq!(spread.due(NOW), [ihave(BEN, 1)]);
-    deliver(&mut spread, OLD, 2, NOW);
-    assert_eq!(spread.due(NOW), [], "a peer without tree support gets no tree messages");
+    deliver(&mut spread, GONE, 2, NOW);
+    assert_eq!(spread.due(NOW), [], "the second IHAVE waits for others");
     assert!(!spread.told(CLEO, (AUTHOR, 2), 2, NOW), "this node already has the entry");
     let next = spread.deadline().unwrap();
     assert_eq!((next, spread.due(next)), (NOW.after_ms(GATHER_MS), vec![ihave(BEN, 2)]));
-    spread.close(&OLD);
     assert!(spread.told(BEN, (AUTHOR, 5), 2, next) && !spread.told(BEN, (AUTHOR, 5), 2, next));
-    deliver(&mut spread, CLEO, 5, next);
+    let _ = spread.told(CLEO, (AUTHOR, 5), 2, next);
+    deliver(&mut spread, GONE, 5, next);
     assert_eq!(spread.due(next.after_ms(GATHER_MS)), [], "both peers have the entry");
 }
 
@@ -292,7 +275,7 @@ fn with_many_members_a_near_authors_entry_is_pushed_to_far_peers() {
         [(MANY, 2_000, vec![CLEO]), (MANY - 1, 2_000, vec![]), (MANY, 100_000, vec![])]
     {
         let mut spread = ben_near_cleo_far();
-        spread.open(AUTHOR, Knows::Trees);
+        spread.open(AUTHOR);
         spread.measured(&AUTHOR, author_rtt_us);
         spread.counted(members);
         assert_eq!(
@@ -320,7 +303,7 @@ fn one_end_of_each_long_link_delays_its_ihaves() {
 fn a_tree_link_is_retained_unless_there_are_many_peers() {
     let (mut spread, _) = with_parent_ben();
     assert!(spread.relies_on(&BEN) && !spread.relies_on(&CLEO));
-    (0..MAX_RELIED as u8).for_each(|n| spread.open(peer(100 + n), Knows::Trees));
+    (0..MAX_RELIED as u8).for_each(|n| spread.open(peer(100 + n)));
     assert!(!spread.relies_on(&BEN));
 }
 

@@ -53,13 +53,12 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
     };
     Ok(match request {
         KeyAsk::Status => KeyAnswer::Status(Box::new(status(hosted).await?)),
-        KeyAsk::Rotate { window_ms, force } => {
-            KeyAnswer::Rotated(rotate(hosted, Duration::from_millis(window_ms), force).await?)
+        KeyAsk::Rotate { window_ms } => {
+            KeyAnswer::Rotated(rotate(hosted, Duration::from_millis(window_ms)).await?)
         }
         KeyAsk::Revoke { node: named, since_ms, key_file } => {
             let (of, stolen) =
                 (resolve_strictly(node, &named).await?, unlock(hosted, key_file).await?);
-            check_support(hosted, true).await?;
             let tokens = match since_ms {
                 Some(_) => tokens_by_store(hosted).await?,
                 None => BTreeMap::new(),
@@ -79,7 +78,6 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
                 let message = "the request is incomplete or mistyped: copy it again from `quorate key status` on that node";
                 Failure::usage(message)
             })?;
-            check_support(hosted, true).await?;
             KeyAnswer::Approved(decided(chain.node(), node.approve_key(chain).await)?)
         }
         KeyAsk::Forget { node: named } => match full_id(&named)? {
@@ -180,29 +178,8 @@ async fn unlock(
     Ok(Some(unlocked.map_err(|error| file_failure(&error))?.0))
 }
 
-/// Checks that the members and mirrors of every store can follow a change of keys.
-async fn check_support(hosted: &Hosted, force: bool) -> Result<(), Failure> {
-    let check = |store: Store| async move {
-        // A secondary store has no members other than the main store's, but may connect later.
-        let force = force || store.declared.is_some();
-        Ok(store.hosted.node.check_key_support(force).await)
-    };
-    for (_, checked) in visit_all(hosted, check).await? {
-        checked.unwrap_or(Ok(())).map_err(|error| failure(hosted, error))?;
-    }
-    Ok(())
-}
-
-async fn rotate(hosted: &Hosted, window: Duration, force: bool) -> Result<RotatedDoc, Failure> {
-    check_support(hosted, force).await?;
-    let mut owners = hosted.mirror.as_ref().map_or_default(|mirror| mirror.outdated_peers());
-    owners.sort_unstable();
-    owners.dedup();
-    if !owners.is_empty() {
-        return Err(failure(hosted, KeyError::Outdated(owners)));
-    }
-    let chain =
-        hosted.node.rotate_key(window, force).await.map_err(|error| failure(hosted, error))?;
+async fn rotate(hosted: &Hosted, window: Duration) -> Result<RotatedDoc, Failure> {
+    let chain = hosted.node.rotate_key(window).await.map_err(|error| failure(hosted, error))?;
     let needs_approval = hosted.node.current_key().await?.is_none();
     let until = Instant::now() + SWITCH_WAIT.0;
     let mut pending_stores = pending_stores(hosted, chain.newest()).await?;

@@ -35,9 +35,6 @@ pub(super) enum KeyCommand {
         /// How long peers still accept the old key; use 0s if it was stolen
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_window)]
         window: Duration,
-        /// Assume that the members that are not connected have been upgraded
-        #[arg(long)]
-        force: bool,
     },
     /// Revoke another member's key, so that it can neither connect nor write
     ///
@@ -99,10 +96,9 @@ pub(super) async fn run(
             return protect(data, with, recovery_code_file.as_deref(), output);
         }
         KeyCommand::Status => KeyAsk::Status,
-        KeyCommand::Rotate { window, force } => KeyAsk::Rotate {
-            window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX),
-            force,
-        },
+        KeyCommand::Rotate { window } => {
+            KeyAsk::Rotate { window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX) }
+        }
         KeyCommand::Revoke { node, since, with_key } => {
             let key_file = with_key.map(|file| input::read(&file, MAX_INPUT_BYTES)).transpose()?;
             KeyAsk::Revoke { node, since_ms: since, key_file: key_file.map(Blob) }

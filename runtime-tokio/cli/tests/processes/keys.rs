@@ -13,7 +13,7 @@ use crate::cluster::three;
 use crate::mirror::{serve, use_mirror};
 use crate::process::{TestNode, quorate};
 use crate::stores::{until, until_done};
-use crate::upgrade::{document, restart};
+use crate::upgrade::document;
 
 fn keys(node: &TestNode) -> Json {
     document(node, &["key", "status"])
@@ -128,7 +128,7 @@ async fn a_rotation_survives_a_kill_at_any_moment() {
     let [ada, mut ben] = mesh().await;
     ada.run(&["store", "create", "orders"]).ok();
     for round in 0..12 {
-        let mut rotate = quorate(&ben.data, &["key", "rotate", "--window", "0s", "--force"]);
+        let mut rotate = quorate(&ben.data, &["key", "rotate", "--window", "0s"]);
         let mut rotating = rotate.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         (0..round * 3).for_each(|_| drop(ben.status()));
         ben.kill();
@@ -164,11 +164,11 @@ async fn a_thief_is_locked_out_and_the_owner_returns_with_a_new_key() {
     thief.start();
     ada.until("the thief is refused", |_| keys(&ada)["refused"] != 0).await;
     // A rotation by the thief does not help it.
-    thief.run(&["key", "rotate", "--window", "0s", "--force"]);
+    thief.run(&["key", "rotate", "--window", "0s"]);
     thief.run(&["put", "kept", "thief again"]);
 
     ben.start();
-    let rotated = document(&ben, &["key", "rotate", "--window", "0s", "--force"]);
+    let rotated = document(&ben, &["key", "rotate", "--window", "0s"]);
     let request = rotated["own"]["request"].as_str().unwrap_or_else(|| panic!("{rotated}"));
     assert!(ada.run(&["key", "approve", request]).ok().contains("approved"));
     for store in ["main", "orders"] {
@@ -190,7 +190,7 @@ async fn a_majority_revokes_the_founders_key_and_approves_the_next() {
     cai.run(&["key", "revoke", &founder.id]).ok();
     until_key(&dee, &founder, "state", json!("revoked")).await;
 
-    let rotated = document(&founder, &["key", "rotate", "--window", "0s", "--force"]);
+    let rotated = document(&founder, &["key", "rotate", "--window", "0s"]);
     let request = rotated["own"]["request"].as_str().unwrap_or_else(|| panic!("{rotated}"));
     for voter in [&ben, &dee] {
         voter.run(&["key", "approve", request]).ok();
@@ -234,23 +234,6 @@ async fn commands_accept_an_id_as_did_key() {
     // This is a secp256k1 key.
     let other = ada.run(&["id", "did:key:zQ3shokFTS3brHcDQrn82RUDfCZESWL1ZdCEJwekUDPQiYBme"]);
     assert!(other.code == 2 && other.err.contains("Ed25519"), "{other:?}");
-}
-
-#[tokio::test]
-#[ignore = "needs a release without key rotation: QUORATE_OLD=path/to/quorate"]
-async fn a_rotation_is_refused_with_the_names_of_old_members() {
-    let [ada, mut ben] = mesh().await;
-    restart(&mut ben, true);
-    ada.until("Ben is back", |status| status["links"] == 1).await;
-    for command in [&["key", "rotate"][..], &["key", "rotate", "--force"]] {
-        let refusal = ada.run(command).refused(4);
-        assert!(refusal.contains(&ben.id[..10]) && refusal.contains("upgrade"), "{refusal}");
-    }
-    assert_eq!(keys(&ada)["own"]["rotations"], 0);
-    restart(&mut ben, false);
-    until(&ada, &["key", "rotate"], "the new key").await;
-    ada.run(&["put", "k", "v"]).ok();
-    until(&ben, &["get", "k"], "v").await;
 }
 
 #[tokio::test]

@@ -152,7 +152,7 @@ async fn key_rotations_replay_to_the_same_state() {
     nodes[0].run(&["store", "seal"]).ok();
     for node in &nodes {
         node.synced().await;
-        node.run(&["key", "rotate", "--force"]).ok();
+        node.run(&["key", "rotate"]).ok();
         node.run(&["put", &node.id, "secret"]).ok();
     }
     nodes[1].kill();

@@ -1,30 +1,14 @@
 //! The cluster's feature level.
 
-use std::env;
-use std::process::Command;
-
 use serde_json::Value as Json;
 
-use crate::process::{TestNode, words};
+use crate::process::TestNode;
 
 /// The JSON document that a command prints, whatever its exit code.
 pub(crate) fn document(node: &TestNode, args: &[&str]) -> Json {
     let done = node.run(&[args, &["--json"]].concat());
     let text = if done.out.is_empty() { &done.err } else { &done.out };
     serde_json::from_str(text).unwrap_or_else(|_| panic!("one document: {done:?}"))
-}
-
-/// The same command, run by the binary that `QUORATE_OLD` names.
-fn with_old_binary(command: &Command) -> Command {
-    let mut old = Command::new(env::var_os("QUORATE_OLD").expect("QUORATE_OLD names a binary"));
-    old.args(&words(command)[1..]);
-    old.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    old
-}
-
-pub(crate) fn restart(node: &mut TestNode, old: bool) {
-    node.terminate();
-    node.start_as(|up| if old { with_old_binary(&up) } else { up });
 }
 
 #[tokio::test]

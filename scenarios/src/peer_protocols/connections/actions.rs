@@ -219,7 +219,7 @@ impl ConnectionBench {
         let introduction = Introduction {
             version: handshake::PROTOCOL_VERSION,
             min_version: handshake::MIN_PROTOCOL_VERSION,
-            features: env.of(&[feature::ALL, feature::SYNC_SKETCH | feature::PUSH]),
+            features: env.of(&[feature::ALL, feature::ALL, feature::ALL, feature::ALL >> 1]),
             network: self.cast.founding.store(),
             session: env.rng.next_u64(),
             address: optional_address(env, 4),

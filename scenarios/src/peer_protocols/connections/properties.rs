@@ -1,6 +1,6 @@
 //! The promises of `docs/protocols/node.md` about a node's connections.
 //!
-//! - Only members and invitees are admitted. Other peers receive only handshake messages.
+//! - Only members and invitees with the required features are admitted. Other peers receive only handshake messages.
 //! - A peer is disconnected only for a valid reason, and a silent one within the timeout.
 //! - The status agrees with the events.
 
@@ -34,6 +34,7 @@ marks! {
     disconnected(Disconnect) in DISCONNECTS {
         Disconnect::Refused(Reason::Removed) => "refuses a removed member",
         Disconnect::Refused(Reason::Misbehaved) => "refuses a forger",
+        Disconnect::Refused(Reason::TooOld) => "refuses an older version",
         Disconnect::Refused(_) => "refuses a stranger",
         Disconnect::RefusedBy(_) => "is refused",
         Disconnect::Silent => "disconnects a peer that never answered",
@@ -53,7 +54,6 @@ pub(crate) const MARKS: &[&str] = DISCONNECTS;
 #[derive(Clone, Debug, Default)]
 struct OpenPeer {
     heard: Time,
-    features: u64,
     has_wanted: bool,
 }
 
@@ -95,7 +95,7 @@ impl Observer {
     }
 
     pub(super) fn has_peer_for_blobs(&self) -> bool {
-        self.life.open.values().any(|peer| peer.features & feature::CONTENT != 0)
+        !self.life.open.is_empty()
     }
 
     /// Records a request for entries, and returns whether it is the first since `peer` was opened.
@@ -142,9 +142,6 @@ impl Observer {
             let is_open = was_open.contains(to) || self.life.open.contains_key(to);
             let is_allowed = matches!(message, Message::Handshake(_)) || is_open;
             assert!(is_allowed, "only an admitted peer gets more than a handshake: {message:?}");
-            let features = self.life.open.get(to).map_or(u64::MAX, |it| it.features);
-            let is_supported = feature_of(message) & !features == 0;
-            assert!(is_supported, "a peer gets only messages that it supports: {message:?}");
         }
         if let Input::Message { from, message } = input {
             self.check_response(*from, message, did, was_open.contains(from));
@@ -211,10 +208,10 @@ impl Observer {
                 let Input::Message { message: Message::Handshake(welcome), .. } = input else {
                     panic!("a peer is admitted only by a handshake: {input:?} admitted one");
                 };
-                let features = match welcome {
-                    handshake::Message::Welcome { introduction, .. } => introduction.features,
-                    _ => panic!("a peer is admitted only once it has answered the handshake"),
-                };
+                assert!(
+                    is_too_old(welcome) == Some(false),
+                    "a peer is admitted only once it has answered with the required features"
+                );
                 // A node that lacks the membership trusts the peers that it was given.
                 let knows_little =
                     !self.may_hold(node.id()) || self.life.writes.state == writes::State::Suspect;
@@ -223,7 +220,7 @@ impl Observer {
                 let is_admitted = is_trusted || self.members.contains_key(&peer);
                 assert!(is_admitted, "only members and invitees are admitted: {peer:?} is neither");
                 self.life.greeted.remove(&peer);
-                let open = OpenPeer { heard: env.now, features, has_wanted: false };
+                let open = OpenPeer { heard: env.now, has_wanted: false };
                 self.life.open.insert(peer, open);
             }
             Event::Notice(Notice::Closed(peer)) => {
@@ -258,6 +255,9 @@ impl Observer {
             }
             Disconnect::Refused(Reason::Misbehaved) | Disconnect::Refusals(_) => {
                 self.life.refused.get(&peer) >= Some(&MAX_STRIKES)
+            }
+            Disconnect::Refused(Reason::TooOld) => {
+                matches!(message, Some(Message::Handshake(it)) if is_too_old(it) == Some(true))
             }
             Disconnect::Refused(_) => {
                 !(self.members.contains_key(&peer) || is_handshake && self.shows_own)
@@ -318,14 +318,8 @@ fn is_malformed(message: &Message) -> bool {
     entries.len() > most || entries.iter().any(|entry| entry.is_empty())
 }
 
-fn feature_of(message: &Message) -> u64 {
-    match message {
-        Message::Overlay(_) | Message::Word(_) => feature::OVERLAY,
-        Message::Content(_) => feature::CONTENT,
-        Message::Providers(_) => feature::PROVIDERS,
-        Message::Tree(_) => feature::TREES,
-        Message::Seek { .. } => feature::SEEKING,
-        Message::Expel(_) | Message::Expelled(_) => feature::EXPULSIONS,
-        _ => 0,
-    }
+/// Returns whether the sender of a `Welcome` lacks a required feature, and `None` for other messages.
+fn is_too_old(message: &handshake::Message) -> Option<bool> {
+    let handshake::Message::Welcome { introduction, .. } = message else { return None };
+    Some(introduction.features & feature::REQUIRED != feature::REQUIRED)
 }

@@ -9,16 +9,11 @@ use crate::protocol::{CheckDoc, Failure};
 
 pub(super) async fn examine(hosted: &Hosted) -> Result<Option<CheckDoc>, Failure> {
     let mirrors = hosted.node.mirrors_missing_expulsions().await.map_err(node_failure)?;
-    let describe = |(mirror, is_outdated): &(NodeId, bool)| {
-        let remedy = match is_outdated {
-            true => "it runs an earlier version, so upgrade it",
-            false => {
-                "it waits until more members report the removal, so start or upgrade them. If they are \
-                 lost, run `quorate mirror token ID --revoke` and `quorate mirror trust ID --remove` on \
-                 the mirror for each removed node, and `quorate mirror use` with this store here. Replace \
-                 a mirror that was added with `invite --mirror`"
-            }
-        };
+    let remedy = "it waits until more members report the removal, so start them. If they are lost, run \
+                  `quorate mirror token ID --revoke` and `quorate mirror trust ID --remove` on the mirror \
+                  for each removed node, and `quorate mirror use` with this store here. Replace a mirror \
+                  that was added with `invite --mirror`";
+    let describe = |mirror: &NodeId| {
         let mirror = mirror.short();
         format!("the mirror {mirror} may still serve a removed member or a revoked key: {remedy}")
     };

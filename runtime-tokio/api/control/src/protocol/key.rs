@@ -18,8 +18,6 @@ pub enum KeyAsk {
     Rotate {
         /// How long peers still accept the old key.
         window_ms: u64,
-        /// Whether to assume that unconnected members have been upgraded.
-        force: bool,
     },
     Revoke {
         node: String,

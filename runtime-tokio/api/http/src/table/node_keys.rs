@@ -37,9 +37,6 @@ struct RevokeKey {
 struct RotateKey {
     /// How long peers still accept the old key; 10 minutes by default.
     window: Option<Span>,
-    /// Whether to assume that the members that are not connected have been upgraded.
-    #[serde(default)]
-    force: bool,
 }
 
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -51,9 +48,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/v1/node-keys/rotate", "rotateNodeKey", Owner)
         .summary("Replace this node's key")
         .sends(|it| {
-            let RotateKey { window, force } = it.body()?;
+            let RotateKey { window } = it.body()?;
             let window_ms = window.map_or(DEFAULT_WINDOW.as_millis() as u64, |it| it.0);
-            Ok(key(KeyAsk::Rotate { window_ms, force }))
+            Ok(key(KeyAsk::Rotate { window_ms }))
         })
         .accepts(of::<RotateKey>)
         .returns(of::<RotatedDoc>)
