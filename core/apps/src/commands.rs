@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use crate::definition::{Definition, MAX_LISTED};
 use crate::record::encode;
 use crate::release::OUTPUT_NAME;
-use crate::words::{Mode, Wrong, check_command};
+use crate::words::{Wrong, check_command};
 
 /// Maximum `within`, in milliseconds.
 const MAX_WITHIN_MS: u64 = 7 * 24 * 3_600_000;
@@ -32,13 +32,6 @@ impl Definition {
         }
         // Clusters have stored the hash of these bytes.
         encode(&(&self.artifact, &self.run, &self.release, &self.files, databases))
-    }
-
-    /// Returns the key of a command that needs the feature [`COMMANDS`](crate::settings::COMMANDS), if there is one.
-    pub(crate) fn command_setting(&self) -> Option<&'static str> {
-        let used = [("release", !self.release.is_empty()), ("job", !self.job.is_empty())];
-        let needs_feature = self.mode != Mode::Singleton || self.run.is_empty();
-        used.into_iter().find(|(_, is_used)| needs_feature && *is_used).map(|(key, _)| key)
     }
 
     /// A container or a unit has a working directory of its own, where a relative path may begin.
@@ -88,11 +81,7 @@ impl Definition {
 
 #[cfg(test)]
 mod tests {
-    use quorate_machine::NodeId;
-
     use super::*;
-    use crate::record::{DEPLOYS, SETTINGS, View, features_key};
-    use crate::settings::COMMANDS;
 
     fn read(settings: &str) -> Definition {
         serde_json::from_str(&format!(r#"{{"name":"a","release":["m"],{settings}}}"#)).unwrap()
@@ -132,22 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_other_backends_and_modes_need_a_feature() {
-        let with = |features: &[&str]| {
-            let mut view = View::default();
-            view.take(features_key(NodeId([1; 32])).as_bytes(), Some(&encode(&features)));
-            view
-        };
-        let earlier = with(&[SETTINGS, DEPLOYS]);
-        let current = with(&[SETTINGS, DEPLOYS, COMMANDS]);
-        assert_eq!(read(r#""run":["x"]"#).check_supported(&earlier, &[]), Ok(()));
+    fn every_backend_and_mode_has_commands() {
         for settings in [r#""image":"x""#, r#""unit":"a.service""#, r#""run":["x"],"mode":"pool""#]
         {
-            let definition = read(settings);
-            assert_eq!(definition.check(), Ok(()));
-            let Wrong(why) = definition.check_readable(&earlier, &[]).unwrap_err();
-            assert!(why.starts_with("`release` needs this version on every node"), "{why}");
-            assert_eq!(definition.check_supported(&current, &[]), Ok(()));
+            assert_eq!(read(settings).check(), Ok(()));
         }
     }
 }

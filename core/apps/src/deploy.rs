@@ -35,8 +35,6 @@ pub use instances::is_working;
 pub use machine::{Deployer, Moment, Next, Staged};
 pub use start::{Method, eligible_nodes};
 
-/// The feature of a node that can carry a deploy out.
-pub const FEATURE: &str = "deploy-records";
 /// The start of a feature whose rest identifies the node's machine. Nodes with the same one share their
 /// ports, so they cannot run two versions of a program.
 pub const MACHINE: &str = "machine:";

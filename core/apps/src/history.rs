@@ -5,10 +5,6 @@ use serde::{Deserialize, Serialize};
 use crate::replication_defaults::RETENTION_MS;
 use crate::words::{Span, Wrong};
 
-/// The feature of a node that can decode `history`.
-#[doc(hidden)]
-pub const FEATURE: &str = "history";
-
 /// The default and the minimum of `seconds`, in milliseconds. A restore relies on that minimum.
 const SECONDS_MS: u64 = 300_000;
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -48,11 +44,8 @@ mod tests {
     use alloc::format;
     use alloc::string::{String, ToString};
 
-    use quorate_machine::NodeId;
-
     use super::*;
     use crate::definition::Definition;
-    use crate::record::{SETTINGS, View, encode, features_key};
 
     const DATABASE: &str = r#""database":{"main":{"path":"a"}}"#;
     const VOLUME: &str = r#""volume":{"a":{"path":"a"}}"#;
@@ -82,14 +75,8 @@ mod tests {
     }
 
     #[test]
-    fn tiers_need_a_feature_and_no_restart() {
+    fn tiers_need_no_restart() {
         let definition = read(DATABASE, r#""seconds":"1h""#).unwrap();
         assert!(definition.runs_like(&Definition { history: None, ..definition.clone() }));
-        let key = features_key(NodeId([1; 32]));
-        let mut view = View::default();
-        view.take(key.as_bytes(), Some(&encode(&[SETTINGS])));
-        assert!(definition.check_supported(&view, &[]).unwrap_err().0.contains("`history`"));
-        view.take(key.as_bytes(), Some(&encode(&[SETTINGS, FEATURE])));
-        assert_eq!(definition.check_supported(&view, &[]), Ok(()));
     }
 }

@@ -11,8 +11,6 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-/// The feature of a node that runs an image by its ID, and copies images between nodes.
-pub const FEATURE: &str = "image-transfers";
 /// The start of a digest that is an image's ID.
 const ID: &str = "id:";
 
@@ -28,7 +26,7 @@ pub enum Presence {
     Pulled(String),
 }
 
-/// How the digest of an image is found while some node lacks the [`FEATURE`].
+/// How the digest of an image is found if it cannot be copied between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Source<'a> {

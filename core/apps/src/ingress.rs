@@ -18,8 +18,6 @@ pub mod published;
 
 use path::PathPrefix;
 
-/// The feature of a node that can read the keys of `http` for paths, redirects and the access log.
-pub const FEATURE: &str = "ingress-routes";
 /// The default `hold`, in milliseconds. It covers a failover with the default `ttl`.
 pub const HOLD_MS: u64 = 30_000;
 /// The default `drain`, in milliseconds.
@@ -125,18 +123,6 @@ impl Http {
     /// Returns the names in `host`, and then those that are redirected. Each needs a certificate.
     pub fn names(&self) -> impl Iterator<Item = &HostName> {
         self.host.iter().chain(&self.redirect_from)
-    }
-
-    /// Returns the key of a setting that needs the [`FEATURE`], if one is used.
-    pub(crate) fn new_setting(&self) -> Option<&'static str> {
-        let used = [
-            ("http.path", !self.path.is_empty() || self.strip_path),
-            ("http.routes", !self.routes.is_empty()),
-            ("http.redirect_from", !self.redirect_from.is_empty()),
-            ("http.allow_http", self.allow_http),
-            ("http.access_log", !self.access_log),
-        ];
-        used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
     }
 
     /// Returns each path that it serves.

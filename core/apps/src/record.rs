@@ -68,22 +68,25 @@ pub const AWAITING_TRAFFIC: &str = "receives no traffic until the update has pas
 #[doc(hidden)]
 pub const FAILED_CHECK: &str = "its last health check failed";
 
-/// The feature of a node that can decode the [`settings`](crate::settings) of a definition.
-pub const SETTINGS: &str = "settings";
-/// The feature of a node that can decode `exclude`.
-#[doc(hidden)]
-pub const EXCLUSIONS: &str = "exclude";
-/// The feature of a node that can decode the `services` of a health check.
-#[doc(hidden)]
-pub const SERVICE_CHECKS: &str = "service-checks";
-/// The feature of a node that supports artifacts, secrets, jobs and the ingress.
-#[doc(hidden)]
-pub const DEPLOYS: &str = "deploys";
-/// The features that every version with this key has.
-pub const FEATURES: [&str; 1] = [SETTINGS];
+/// The features that every node has had since version 0.3. That version checks them one by one, so
+/// they are still advertised.
+pub const FEATURES: [&str; 12] = [
+    "settings",
+    "exclude",
+    "deploys",
+    "service-checks",
+    "hostname",
+    "volumes",
+    "deploy-records",
+    "image-transfers",
+    "stacks",
+    "commands",
+    "ingress-routes",
+    "history",
+];
 const FEATURES_SUFFIX: &str = "/features";
 
-/// Returns the key under which `node` advertises its [`FEATURES`]. Earlier versions ignore it.
+/// Returns the key under which `node` advertises the [`FEATURES`], and those of later versions.
 #[must_use]
 pub fn features_key(node: NodeId) -> String {
     format!("{NODES}{node}{FEATURES_SUFFIX}")

@@ -1,8 +1,8 @@
 //! Validates the settings that control how a program runs: its user, stop signal, resource limits, container
 //! network and replication lag.
 //!
-//! Earlier versions cannot decode a definition that uses any of them. They are omitted when unset,
-//! and accepted only once every node advertises the feature [`SETTINGS`].
+//! A node cannot decode a definition with a setting of a later version. Such a setting is omitted when
+//! unset, and accepted only once every node advertises its feature.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,20 +12,13 @@ use quorate_machine::NodeId;
 
 use crate::backend::Backend;
 use crate::definition::{Definition, is_path};
-use crate::record::{DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, View};
+use crate::record::View;
 use crate::words::{Mode, Span, Wrong};
 
 /// Maximum `max_lag`, in milliseconds.
 pub const MAX_LAG_MS: u64 = 60_000;
 /// Maximum length of a user's, a network's or a host's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
-/// The feature of a node that can decode `hostname`.
-#[doc(hidden)]
-pub const HOST_NAMES: &str = "hostname";
-/// The feature of a node that accepts `job` and `release` for every backend and mode. Earlier versions
-/// do so only for a singleton with `run`.
-#[doc(hidden)]
-pub const COMMANDS: &str = "commands";
 
 impl Definition {
     /// Returns the network that a container joins.
@@ -114,37 +107,8 @@ impl Definition {
         }
     }
 
-    /// Returns the key of a setting that earlier versions cannot decode, if one is used.
-    fn new_setting(&self) -> Option<&'static str> {
-        let used = [
-            ("files", !self.files.is_empty()),
-            ("confine", self.confine.is_some()),
-            ("zones", self.zones.is_some()),
-            ("partition_data", self.partition_data.is_some()),
-            ("health", !self.health.is_empty()),
-            ("hooks", self.hooks.is_some()),
-            ("backend", self.backend.is_some()),
-            ("snapshots", self.snapshots.is_some()),
-            ("user", self.user.is_some()),
-            ("stop_signal", self.stop_signal.is_some()),
-            ("limits", !self.limits.is_empty()),
-            ("network", self.network.is_some()),
-            ("max_lag", self.max_lag.is_some()),
-            ("update", self.update.is_some()),
-            ("place.weights", !self.place.weights.is_empty()),
-            // Earlier versions accept a database only with `run`.
-            ("database", !self.database.is_empty() && self.run.is_empty()),
-        ];
-        used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
-    }
-
-    /// Returns the key of a setting that needs the feature [`DEPLOYS`], if one is used.
+    /// Returns the key of a setting that only a definition for deploys has, if one is used.
     pub(crate) fn deploy_setting(&self) -> Option<&'static str> {
-        self.deploy_key().or(self.has_variables().then_some("${QUORATE_…}"))
-    }
-
-    /// The same, for the settings that a version without that feature cannot even read.
-    fn deploy_key(&self) -> Option<&'static str> {
         let used = [
             ("artifact", self.artifact.is_some()),
             ("release", !self.release.is_empty()),
@@ -156,22 +120,9 @@ impl Definition {
             ("devices", !self.devices.is_empty()),
             ("mounts", self.has_container_options()),
             ("user", self.user.as_ref().is_some_and(|it| it.contains(['@', '\\', '$']))),
+            ("${QUORATE_…}", self.has_variables()),
         ];
         used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
-    }
-
-    /// Returns a key if the image is pinned to its ID, by which earlier versions cannot run it.
-    fn image_setting(&self) -> Option<&'static str> {
-        self.image.as_deref().and_then(crate::image::pinned_id).and(Some("image"))
-    }
-
-    /// Returns whether all nodes could run this definition with its image pinned to an ID.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn can_transfer_images(&self, view: &View, unreachable: &[NodeId]) -> bool {
-        let pinned = Definition { image: Some(crate::image::pin_to_id("", "")), ..self.clone() };
-        let feature = crate::image::FEATURE;
-        pinned.check_feature(view, unreachable, feature, Definition::image_setting).is_ok()
     }
 
     /// Checks that all nodes can run this definition. `unreachable` are the members of the
@@ -181,58 +132,20 @@ impl Definition {
     ///
     /// Names the setting, and the nodes that may not support it.
     pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
-        self.check_readable(view, unreachable)?;
-        self.check_feature(view, unreachable, crate::image::FEATURE, Definition::image_setting)?;
-        self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_setting)
-    }
+        if let Some(node) = view.too_old_node() {
+            let node = node.short();
+            return Err(Wrong(format!("{node} runs a version older than 0.3.0: upgrade it")));
+        }
 
-    /// Like [`check_supported`](Self::check_supported), but accepts whatever an earlier version may have
-    /// stored.
-    ///
-    /// # Errors
-    ///
-    /// Names the setting, and the nodes that may not be able to read it.
-    #[doc(hidden)]
-    pub fn check_readable(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
-        let excludes = |it: &Definition| (!it.exclude.is_empty()).then_some("exclude");
-        let checks_services = |it: &Definition| {
-            it.health
-                .values()
-                .any(|check| !check.services.is_empty())
-                .then_some("health.*.services")
-        };
-        self.check_feature(view, unreachable, crate::stack::FEATURE, |it| {
-            it.stack.as_ref().and(Some("stack"))
-        })?;
         self.check_feature(view, unreachable, crate::stack::plan::FEATURE, |it| {
             it.stack.as_ref()?.plan.as_ref().and(Some("stack.plan"))
         })?;
         self.check_feature(view, unreachable, crate::sealed_env::FEATURE, |it| {
             it.sealed_env.as_ref().and(Some("env_file"))
         })?;
-        self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
-            it.volume_image().and(Some("volume"))
-        })?;
         self.check_feature(view, unreachable, crate::volumes::FILE_REPLIES, |it| {
             it.sync_replies.filter(|_| it.volume.is_empty()).and(Some("sync_replies"))
-        })?;
-        self.check_feature(view, unreachable, crate::deploy::FEATURE, |it| {
-            it.overlap.and(Some("overlap"))
-        })?;
-        self.check_feature(view, unreachable, crate::history::FEATURE, |it| {
-            it.history.and(Some("history"))
-        })?;
-        self.check_feature(view, unreachable, crate::ingress::FEATURE, |it| {
-            it.http.as_ref()?.new_setting()
-        })?;
-        self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
-        self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_key)?;
-        self.check_feature(view, unreachable, COMMANDS, Definition::command_setting)?;
-        self.check_feature(view, unreachable, SERVICE_CHECKS, checks_services)?;
-        self.check_feature(view, unreachable, HOST_NAMES, |it| {
-            it.hostname.as_ref().and(Some("hostname"))
-        })?;
-        self.check_feature(view, unreachable, EXCLUSIONS, excludes)
+        })
     }
 
     /// `setting` returns the key for which a definition needs `feature`.
@@ -314,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusions_lie_in_files_and_need_a_feature_of_their_own() {
+    fn exclusions_lie_in_files() {
         let with =
             |pattern| read(PROCESS, &format!(r#""files":["/srv/a"],"exclude":["{pattern}"]"#));
         for wrong in
@@ -323,32 +236,18 @@ mod tests {
             assert!(with(wrong).unwrap_err().contains("`exclude`"), "{wrong}");
         }
         assert!(read(PROCESS, r#""exclude":["x"]"#).is_err());
-        let node = NodeId([1; 32]);
-        let mut view = View::default();
-        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
         for pattern in ["*.tmp", "cache/", "/srv/a/*/log"] {
-            let definition = with(pattern).unwrap();
-            view.take(features_key(node).as_bytes(), Some(&encode(&FEATURES)));
-            assert!(definition.check_supported(&view, &[]).is_err());
-            view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, EXCLUSIONS])));
-            assert_eq!(definition.check_supported(&view, &[]), Ok(()));
+            with(pattern).unwrap();
         }
     }
 
     #[test]
-    fn a_host_name_is_validated_and_needs_a_feature_of_its_own() {
+    fn a_host_name_is_validated() {
         let with = |name: &str| read(PROCESS, &format!(r#""hostname":"{name}""#));
         for wrong in ["", "a b", "a..b", "a.", "-a", "10.0.0.1", "7", "a\\nb", &"a".repeat(65)] {
             assert!(with(wrong).unwrap_err().contains("`hostname`"), "{wrong}");
         }
-        let definition = with("Queue_1.example").unwrap();
-        let node = NodeId([1; 32]);
-        // No application is defined yet, so the node is idle and not up.
-        let mut view = View::default();
-        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, DEPLOYS])));
-        assert!(definition.check_readable(&view, &[]).unwrap_err().0.contains("older version"));
-        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, HOST_NAMES])));
-        assert_eq!(definition.check_supported(&view, &[]), Ok(()));
+        with("Queue_1.example").unwrap();
     }
 
     #[test]
@@ -362,44 +261,47 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_version_reads_a_variable_but_no_domain_account() {
-        let node = NodeId([1; 32]);
+    fn a_node_of_version_0_2_holds_back_every_definition() {
+        let (definition, node) = (read(PROCESS, r#""size":1"#).unwrap(), NodeId([1; 32]));
         let mut view = View::default();
-        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
-        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS])));
-        for (settings, is_readable) in
-            [(r#""env":{"A":"${QUORATE_FILES_1}"}"#, true), (r#""user":"shop@corp""#, false)]
-        {
-            let definition = read(PROCESS, settings).unwrap();
-            assert!(definition.check_supported(&view, &[]).is_err());
-            assert_eq!(definition.check_readable(&view, &[]).is_ok(), is_readable);
-        }
-    }
-
-    #[test]
-    fn a_check_of_a_service_needs_that_service_and_a_feature_of_its_own() {
-        let health = r#""health":{"a":{"probe":"tcp:80","services":["web"]}}"#;
-        assert!(read(PROCESS, health).unwrap_err().contains("add `service.web`"));
-        let service = r#""service":{"web":{"port":80}}"#;
-        let definition = read(PROCESS, &format!("{health},{service}")).unwrap();
-        let node = NodeId([1; 32]);
-        let mut view = View::default();
-        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
-        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS])));
-        assert!(definition.check_supported(&view, &[]).unwrap_err().0.contains("older version"));
-        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, SERVICE_CHECKS])));
+        let features = ["settings", "exclude", "deploys", "service-checks"];
+        view.take(features_key(node).as_bytes(), Some(&encode(&features)));
+        assert!(definition.check_supported(&view, &[]).unwrap_err().0.contains("upgrade it"));
+        view.take(features_key(node).as_bytes(), Some(&encode(&FEATURES)));
         assert_eq!(definition.check_supported(&view, &[]), Ok(()));
     }
 
     #[test]
-    fn each_setting_round_trips_and_needs_all_members_to_support_it() {
+    fn a_check_of_a_service_needs_that_service() {
+        let health = r#""health":{"a":{"probe":"tcp:80","services":["web"]}}"#;
+        assert!(read(PROCESS, health).unwrap_err().contains("add `service.web`"));
+        let service = r#""service":{"web":{"port":80}}"#;
+        read(PROCESS, &format!("{health},{service}")).unwrap();
+    }
+
+    #[test]
+    fn a_new_setting_needs_all_members_to_support_it() {
         let [new, old, down] = [1, 2, 3].map(|n| NodeId([n; 32]));
         let mut upgraded = View::default();
-        upgraded.take(Key::Up(new).text().as_bytes(), Some(b"{}"));
-        upgraded.take(features_key(new).as_bytes(), Some(&encode(&FEATURES)));
+        upgraded.take(features_key(new).as_bytes(), Some(&encode(&[crate::volumes::FILE_REPLIES])));
         let mut mixed = upgraded.clone();
-        mixed.take(Key::Up(old).text().as_bytes(), Some(b"{}"));
+        mixed.take(features_key(old).as_bytes(), Some(&encode(&FEATURES)));
         assert_eq!(read(PROCESS, r#""size":2"#).unwrap().check_supported(&mixed, &[down]), Ok(()));
+
+        let definition = read(PROCESS, r#""files":["/srv/a"],"sync_replies":"writes""#).unwrap();
+        assert_eq!(definition.check_supported(&upgraded, &[]), Ok(()));
+        let Wrong(why) = definition.check_supported(&mixed, &[down]).unwrap_err();
+        let is_named = [new, old, down].map(|node| why.contains(&node.short().to_string()));
+        assert_eq!(is_named, [false, true, true], "{why}");
+
+        let (mut in_use, key) = (upgraded, Key::App(definition.name.clone()));
+        let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
+        in_use.take(key.text().as_bytes(), Some(&encode(&app)));
+        assert_eq!(app.definition.check_supported(&in_use, &[down]), Ok(()));
+    }
+
+    #[test]
+    fn each_setting_round_trips() {
         for (base, setting) in [
             (PROCESS, r#""user":"www-data""#),
             (CONTAINER, r#""user":"1000:1000""#),
@@ -415,14 +317,6 @@ mod tests {
         ] {
             let definition = read(base, setting).unwrap();
             assert!(serde_json::to_string(&definition).unwrap().contains(setting), "{setting}");
-            assert_eq!(definition.check_supported(&upgraded, &[]), Ok(()));
-            let (mut in_use, key) = (upgraded.clone(), Key::App(definition.name.clone()));
-            let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
-            in_use.take(key.text().as_bytes(), Some(&encode(&app)));
-            assert_eq!(app.definition.check_supported(&in_use, &[down]), Ok(()));
-            let Wrong(why) = app.definition.check_supported(&mixed, &[down]).unwrap_err();
-            let is_named = [new, old, down].map(|node| why.contains(&node.short().to_string()));
-            assert_eq!(is_named, [false, true, true], "{why}");
         }
     }
 

@@ -28,8 +28,6 @@ pub mod restart;
 #[cfg(test)]
 mod tests;
 
-/// The feature of a node that can run stacks.
-pub const FEATURE: &str = "stacks";
 /// The name of a stack's volume.
 pub const VOLUME: &str = "stack";
 /// The name under which Compose's own output is kept, beside that of the jobs.

@@ -21,8 +21,6 @@ pub const IMAGE: &str = "volume-image";
 pub const MAX_VOLUMES: usize = 16;
 /// Minimum and maximum `size`, in bytes.
 const SIZE_BYTES: (u64, u64) = (16_000_000, 16_000_000_000_000);
-/// The feature of a node that can decode `volume`.
-pub const FEATURE: &str = "volumes";
 /// The feature of a node whose replies wait for `files`, and which accepts `sync_replies` without a volume.
 #[doc(hidden)]
 pub const FILE_REPLIES: &str = "file-replies";

@@ -75,7 +75,7 @@ pub async fn follow<C: Connection, E>(
     if previous > 0 {
         return Err(Refusal::AlreadyDefined.into());
     }
-    let supported = definition.check_readable(&registry.view().await?, &[]);
+    let supported = definition.check_supported(&registry.view().await?, &[]);
     supported.map_err(|why| Refusal::Unsupported(why.to_string()))?;
     let mut zone = Zone::new(own, secret);
     // With the other zone's claim, this one does not take itself for the primary.

@@ -41,7 +41,7 @@ pub struct IngressNode {
     pub acme_directory: String,
     /// The TCP ports of applications on which it cannot listen, each with the cause.
     pub unavailable: BTreeMap<u16, String>,
-    /// Whether it has the [feature](crate::ingress::FEATURE). A node without applications advertises none.
+    /// Always set, because version 0.3 takes an ingress without it for an older one.
     pub has_routes: bool,
 }
 

@@ -79,12 +79,15 @@ impl View {
     pub fn lacking<'a>(&'a self, feature: &'a str) -> impl Iterator<Item = NodeId> + 'a {
         let has = move |node| self.features.get(node).is_some_and(|all| all.contains(feature));
         let idle = self.features.keys().filter(|node| !self.up.contains(node));
-        let has_none = |node: &NodeId| !self.up.contains(node) && !self.features.contains_key(node);
-        let ingresses = self.deployments().ingress.iter().filter(move |(node, it)| {
-            feature == crate::ingress::FEATURE && !it.has_routes && has_none(node)
-        });
-        let lacking = self.up.iter().chain(idle).filter(move |node| !has(*node));
-        lacking.chain(ingresses.map(|(node, _)| node)).copied()
+        self.up.iter().chain(idle).filter(move |node| !has(*node)).copied()
+    }
+
+    /// Returns a running node of version 0.2, which the handshake cannot tell from one of 0.3.
+    pub(crate) fn too_old_node(&self) -> Option<NodeId> {
+        let mut nodes = self.features.iter();
+        let (node, _) =
+            nodes.find(|(_, all)| all.contains("deploys") && !all.contains("history"))?;
+        Some(*node)
     }
 
     /// Returns why `node` cannot mount volumes, if it has said so.

@@ -178,15 +178,3 @@ fn mistakes_in_paths_and_redirects_are_named() {
         assert!(error.as_ref().is_err_and(|it| it.contains(why)), "{error:?}");
     }
 }
-
-#[test]
-fn an_older_ingress_without_applications_holds_back_new_settings() {
-    let mut view = View::default();
-    let key = crate::record::deployment::ingress_key(NodeId([1; 32]));
-    let definition = read("a", r#""http":{"port":81,"host":"a.test","path":"/a"}"#).unwrap();
-    view.take(key.as_bytes(), Some(br#"{"http":80}"#));
-    let refusal = definition.check_supported(&view, &[]).unwrap_err().to_string();
-    assert!(refusal.contains("`http.path` needs this version"), "{refusal}");
-    view.take(key.as_bytes(), Some(br#"{"http":80,"has_routes":true}"#));
-    definition.check_supported(&view, &[]).unwrap();
-}

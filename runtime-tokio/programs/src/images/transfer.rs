@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::apps::image::{FEATURE, is_pinned};
+use quorate_core::apps::image::is_pinned;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::procedures::Registry;
@@ -126,9 +126,7 @@ impl Images {
         let view = Registry::new(self.node.cluster()).heard().await;
         let mut view = view.map_err(|error| ImageError::Peers(Box::new(error)))?;
         view.count_idle_nodes_as_up();
-        let older: Vec<NodeId> = view.lacking(FEATURE).collect();
-        let may_have =
-            |it: &NodeId| *it != self.node.id() && view.is_up(*it) && !older.contains(it);
+        let may_have = |it: &NodeId| *it != self.node.id() && view.is_up(*it);
         let mut answers = JoinSet::new();
         for peer in view.nodes().into_iter().filter(may_have) {
             let this = self.clone();

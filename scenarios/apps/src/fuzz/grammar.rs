@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::files::ARCHIVE;
-use quorate_core::apps::record::{Key, SETTINGS, View, encode, features_key};
+use quorate_core::apps::record::{FEATURES, Key, View, encode, features_key};
 use quorate_core::apps::words::{Mode, Span};
 use quorate_sim::generate::{Path, Vocabulary, generate};
 use quorate_sim::{Rng, ensure, violated};
@@ -21,7 +21,9 @@ use super::{Mark, check_equal};
 /// The settings of the last release.
 const RELEASED: &str = "name mode count partitions partition_data run unit image backend args mounts \
     ports network env dir user confine limits stop_signal ready check health hooks ttl start_within \
-    stop_within update place after size database files snapshots max_lag service zones address";
+    stop_within update place after size database files snapshots max_lag service zones address artifact \
+    release stack entrypoint devices secrets secret_files hostname overlap exclude volume sync_replies \
+    history http tcp job";
 
 /// Strings of every syntax. A setting with a new syntax fails the run until it has one here.
 #[rustfmt::skip]
@@ -168,7 +170,7 @@ fn check_alone(definition: &Definition, rng: &mut Rng, mark: Mark<'_>) -> Result
     check_archive(definition.clone(), rng)?;
     let mut view = View::default();
     view.take(Key::Up(node(1)).text().as_bytes(), Some(b"{}"));
-    view.take(features_key(node(1)).as_bytes(), Some(&encode(&[SETTINGS])));
+    view.take(features_key(node(1)).as_bytes(), Some(&encode(&FEATURES)));
     let settings: serde_json::Map<_, _> = serde_json::from_slice(&text).expect("it is an object");
     let is_new = |key: &&String| !RELEASED.split_whitespace().any(|released| released == *key);
     let Some(key) = settings.keys().find(is_new) else { return Ok(()) };

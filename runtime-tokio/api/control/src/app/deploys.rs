@@ -104,13 +104,6 @@ impl Apps<'_> {
         }
         let unverified = self.registry.unverified().await;
         let unverified = unverified.map_err(|error| self.failed(name.as_str(), &error))?;
-        if let Some(node) = view.lacking(deploy::FEATURE).next() {
-            return Err(Failure::refused(format!(
-                "`quorate deploy` needs this version on every node, but {} runs an older one: upgrade \
-                 it, or use `quorate app apply`",
-                node.short()
-            )));
-        }
         let refused = |why: String| Failure::refused(why);
         definition.check_supported(view, &unverified).map_err(|it| refused(it.to_string()))?;
         check_platform(definition).map_err(refused)?;

@@ -2,26 +2,16 @@
 
 use std::io;
 
-use quorate_app_host::instances::Refusal;
 use quorate_app_host::instances::exec::{Execution, Output, PIECE_BYTES};
-use quorate_core::apps::record::{App, DEPLOYS, State, View};
+use quorate_core::apps::record::{App, State, View};
 use quorate_core::apps::replicas::{MigrationSite, migration_site};
-use quorate_core::apps::settings::COMMANDS;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
 use super::restore::lock_timeout;
 use super::{Apps, missing, node_names};
 use crate::protocol::app::AppAnswer;
-use crate::protocol::{Blob, Failure, OUTDATED};
-
-/// Returns why `node` has refused a request. An older version only closes the connection.
-pub(super) fn explain(view: &View, node: NodeId, refusal: &Refusal) -> String {
-    match view.lacking(DEPLOYS).any(|outdated| outdated == node) {
-        true => "that node runs an older version: upgrade it".to_owned(),
-        false => refusal.to_string(),
-    }
-}
+use crate::protocol::{Blob, Failure};
 
 impl Apps<'_> {
     /// Starts a command beside a ready instance: the one on `requested`, or else preferably this node's.
@@ -60,13 +50,8 @@ impl Apps<'_> {
             return Err(Failure::refused(message));
         };
         let node_name = node_names(self.hosted).await?.node(node);
-        if has_terminal && view.lacking(COMMANDS).any(|it| it == node) {
-            let message = format!("{node_name} runs an older version, which has no terminals");
-            return Err(Failure::refused(message).with(OUTDATED, true));
-        }
         let started = self.instances()?.exec_with(node, name, run, has_terminal).await;
         let execution = started.map_err(|why| {
-            let why = explain(&view, node, &why);
             Failure::refused(format!("cannot run a command beside `{name}` on {node_name}: {why}"))
         })?;
         Ok((node, execution))

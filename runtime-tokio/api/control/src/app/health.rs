@@ -148,7 +148,7 @@ pub(super) fn assess(
             "the move to {target} is not in effect, because that node is unreachable"
         ));
     }
-    warnings.extend(app.definition.check_readable(view, &[]).err().map(|why| why.to_string()));
+    warnings.extend(app.definition.check_supported(view, &[]).err().map(|why| why.to_string()));
     warnings.extend(removed_places(app, members).chain(short_ttl(app, members, names)));
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings.extend(warnings);

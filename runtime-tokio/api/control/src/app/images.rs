@@ -6,7 +6,6 @@ use quorate_app_host::instances::Refusal;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::image::choice::{Choice, Details, Found, Survey};
 use quorate_core::apps::image::{self, Presence};
-use quorate_core::apps::record::View;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
@@ -84,7 +83,10 @@ impl Apps<'_> {
         let Some(name) = definition.image.clone() else { return Ok(Pinned::default()) };
         let mut view = self.view().await?;
         view.count_idle_nodes_as_up();
-        let obstacle = self.transfer_obstacle(&view, definition).await?;
+        let has_zones = definition.zones.is_some()
+            || view.app(&definition.name).is_some_and(|app| app.zone.is_some());
+        // Why an image that no registry has cannot be pinned.
+        let obstacle = has_zones.then(|| "other zones cannot fetch it".to_owned());
         let mut nodes = eligible_nodes(view.clone(), definition);
         // The image may have been built on a node that does not run the application.
         let may_have = |it: &NodeId| view.is_up(*it) && (obstacle.is_none() || nodes.contains(it));
@@ -138,22 +140,6 @@ impl Apps<'_> {
         let fallback = kept.or(matches!(choice, Choice::Digest(..)).then_some(&name));
         let fallback = fallback.filter(|_| !survey.can_transfer).map(str::to_owned);
         Ok(Pinned { note, nodes, fallback, failure: None })
-    }
-
-    /// Returns why an image that no registry has cannot be pinned, if so.
-    async fn transfer_obstacle(
-        &self,
-        view: &View,
-        definition: &Definition,
-    ) -> Result<Option<String>, Failure> {
-        let name = &definition.name;
-        if definition.zones.is_some() || view.app(name).is_some_and(|app| app.zone.is_some()) {
-            return Ok(Some("other zones cannot fetch it".to_owned()));
-        }
-        let unverified =
-            self.registry.unverified().await.map_err(|error| self.failed(name.as_str(), &error))?;
-        let can_transfer = definition.can_transfer_images(view, &unverified);
-        Ok((!can_transfer).then(|| "a node may run an older version of Quorate".to_owned()))
     }
 
     /// Returns the image that the current definition pins under the same name.

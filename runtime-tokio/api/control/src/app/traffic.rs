@@ -186,20 +186,14 @@ impl Apps<'_> {
         F: Future<Output = Result<T, Refusal>> + Send + 'static,
     {
         let mut all = JoinSet::new();
-        let mut answers = BTreeMap::new();
-        for (&node, ingress) in &view.deployments().ingress {
+        for &node in view.deployments().ingress.keys() {
             if requested.is_some_and(|it| it != node) {
-                continue;
-            }
-            if !ingress.has_routes {
-                let why = "that node runs an older version".to_owned();
-                answers.insert(node, Err(Refusal::Failed(why)));
                 continue;
             }
             let answer = read(self.instances()?.clone(), node);
             all.spawn(task::boxed(async move { (node, answer.await) }));
         }
-        answers.extend(all.join_all().await);
+        let answers: BTreeMap<_, _> = all.join_all().await.into_iter().collect();
         if answers.is_empty() {
             let which = if requested.is_some() { "that node has no" } else { "no node has an" };
             return Err(Failure::refused(format!("{which} ingress: start it with `--ingress`")));

@@ -7,7 +7,6 @@ use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 
-use super::exec::explain;
 use super::{Apps, missing};
 use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
@@ -49,7 +48,7 @@ impl Apps<'_> {
                 millicores,
                 memory_bytes,
             };
-            let problem = answer.as_ref().err().map(|why| explain(&view, node, why));
+            let problem = answer.as_ref().err().map(ToString::to_string);
             let ((mut samples, commits), mut services) = answer.unwrap_or_default();
             if let Some(service) = service {
                 samples = std::mem::take(&mut services).remove(service).unwrap_or_default();
