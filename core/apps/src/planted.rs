@@ -64,7 +64,6 @@ quorate_machine::bugs! {
     shutdowns_count_as_proof in zones: "a standby zone accepts as proof the statement of a node that is shutting down without a quorum"
     taking_back_is_lossless in zones: "a lossless promotion takes back an application that the other zone has started"
     failovers_are_lossless in zones: "a lossless promotion proceeds while the primary zone is unreachable"
-    legacy_handovers_need_no_consent in zones: "a lossless promotion completes on the statement of a node that gives no proof"
     the_elected_use_any_copy in zones: "an elected zone continues from an older replica than the one with which it campaigned"
     any_whole_copy_is_the_furthest in zones: "a zone continues from the replica on the node with the highest ID, although another replica has more commits"
     rests_go_by_old_wishes in applications: "a node that gave up on a singleton uses the placement preferences from its last start to \

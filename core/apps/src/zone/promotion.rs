@@ -18,8 +18,6 @@ pub const FAILOVER_MS: u64 = 30_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {
-    /// Whether the operator accepts a handover without proof.
-    allows_unconfirmed: bool,
     /// The last claim that this zone got by a handover with proof.
     proven: Option<Claim>,
     /// The [position](Followed::reach) of the best replica with which this zone campaigned for
@@ -55,8 +53,6 @@ pub enum Owner {
     Silent,
     /// The primary zone's majority answers, but no node offers an in-sync replica.
     NoReplica,
-    /// The primary zone can hand over, but runs an earlier version that gives no proof.
-    Legacy,
     /// The primary zone can hand over with proof.
     Ready,
 }
@@ -66,8 +62,7 @@ impl Owner {
     /// stale and the zone must be queried.
     #[must_use]
     pub fn reported(copy: &Followed, now_ms: u64) -> Option<Owner> {
-        let owner = if copy.unconfirmed { Owner::Legacy } else { Owner::Ready };
-        copy.is_current(now_ms).then_some(owner)
+        copy.is_current(now_ms).then_some(Owner::Ready)
     }
 }
 
@@ -76,8 +71,6 @@ impl Owner {
 pub struct Facts<'a> {
     /// This zone's entry, read from its majority.
     pub zone: &'a Zone,
-    /// The reports of all replicating nodes in this zone.
-    pub copies: &'a [&'a Followed],
     /// The complete replica that is furthest ahead.
     pub best: Option<&'a Followed>,
     /// How the primary zone responds.
@@ -94,8 +87,6 @@ pub struct Facts<'a> {
 pub enum Plan {
     /// The primary zone stops its program and proves that every commit has been replicated.
     Handover,
-    /// A handover without proof, because a node of either zone runs an earlier version.
-    UnconfirmedHandover,
     /// This zone continues from its replica, without the primary zone's cooperation.
     Failover,
     /// This zone was handing over, and keeps the application. The other zone may have started it.
@@ -149,13 +140,11 @@ impl Facts<'_> {
         }
         let best = self.best.ok_or(Obstacle::NoCopy)?;
         let silent_ms = self.now_ms.saturating_sub(best.silent_ms.unwrap_or(best.at_ms));
-        let can_prove = self.copies.iter().all(|copy| copy.checks_proof);
         Ok(match self.owner {
             _ if zone.elected.is_some() => Plan::Failover,
             Owner::Silent => Plan::Failover,
             Owner::NoReplica if silent_ms > FAILOVER_MS => Plan::Failover,
-            Owner::NoReplica | Owner::Ready if can_prove => Plan::Handover,
-            Owner::NoReplica | Owner::Ready | Owner::Legacy => Plan::UnconfirmedHandover,
+            Owner::NoReplica | Owner::Ready => Plan::Handover,
         })
     }
 }
@@ -171,23 +160,19 @@ impl Plan {
 }
 
 impl Zone {
-    /// Asks the primary zone to hand the application over. With `lossless`, only a handover with
-    /// proof completes.
-    pub fn request_handover(&mut self, lossless: bool) -> Option<SwitchoverRequest> {
+    /// Asks the primary zone to hand the application over.
+    pub fn request_handover(&mut self) -> Option<SwitchoverRequest> {
         if self.owns() {
             return None;
         }
         self.want();
-        self.evidence.allows_unconfirmed = !lossless;
         self.wish()
     }
 
     /// Returns whether the replica `copy` has everything that the pending handover requires.
     #[must_use]
     pub fn may_complete_handover(&self, copy: &Followed) -> bool {
-        let mut is_enough = !copy.unconfirmed || self.evidence.allows_unconfirmed;
-        bug!(legacy_handovers_need_no_consent => is_enough = true);
-        copy.given.is_some() && copy.given == self.wish() && is_enough
+        copy.given.is_some() && copy.given == self.wish()
     }
 
     /// Makes this zone the primary with the replica `copy`, if that is
@@ -197,8 +182,7 @@ impl Zone {
             return false;
         }
         self.receive(copy.sums());
-        self.evidence.proven =
-            copy.given.filter(|_| !copy.unconfirmed).map(|request| request.claim);
+        self.evidence.proven = copy.given.map(|request| request.claim);
         true
     }
 

@@ -102,8 +102,6 @@ impl MajorityRead {
 pub enum Basis {
     /// The statement is an [`Attestation`].
     Majority,
-    /// The node runs an earlier version. It was seen to reach its majority, but it does not check that its replica is in sync.
-    Legacy,
     /// The node is shutting down and offers its local data. Its majority may be gone already.
     Shutdown,
 }

@@ -126,7 +126,6 @@ impl Standby {
         if statement.basis != Basis::Shutdown {
             let nodes = statement.in_sync.iter().copied().chain([statement.node]).collect();
             self.sources = Some((nodes, statement.said.claim));
-            self.report.unconfirmed |= statement.basis == Basis::Legacy;
             self.answered(now);
         }
         self.report.given = None;
@@ -164,7 +163,6 @@ impl Standby {
             self.left_ms = is_equal.then_some(statement.asked_ms);
             return false;
         }
-        report.unconfirmed = statement.basis == Basis::Legacy;
         report.given = statement.given.filter(|_| is_equal);
         // A primary zone that is handing over cannot attest to its successor's commits.
         let is_current = report.claim.is_some() && !statement.is_handing_over;

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 use quorate_apps::zone::proof::{Basis, Positions};
 use quorate_apps::zone::standby::Statement;
-use quorate_apps::zone::witness::{Terms, Witness, WitnessRequest};
 use quorate_apps::zone::{Gate, Zone, ZoneAnnouncement};
 
 use crate::io::{Io, wrong_output};
@@ -104,8 +103,6 @@ pub(super) struct StatusQuery {
     pub(super) gate: Gate,
     asked_ms: u64,
     exchange: Exchange,
-    /// The response of a node of an earlier version, while its quorum is being tested.
-    untested: Option<Box<ZoneResponse>>,
 }
 
 /// Why a [`StatusQuery`] has failed.
@@ -124,20 +121,11 @@ impl StatusQuery {
     ) -> StatusQuery {
         let what = RequestKind::Status(Box::new(zone.says(endpoints)), Some(positions));
         let exchange = Exchange::start(io, zone, &gate, what);
-        StatusQuery { gate, asked_ms: io.wall_ms, exchange, untested: None }
+        StatusQuery { gate, asked_ms: io.wall_ms, exchange }
     }
 
-    pub(super) fn poll(
-        &mut self,
-        io: &mut Io<'_>,
-        zone: &Zone,
-    ) -> Option<Result<Answer, QueryError>> {
-        let result = self.exchange.poll(io)?;
-        if let Some(response) = self.untested.take() {
-            let has_quorum = matches!(result, Ok((ZoneResponse::Voted { .. }, _)));
-            return Some(self.answer(*response, None, has_quorum.then_some(Basis::Legacy)));
-        }
-        let (response, trailer) = match result {
+    pub(super) fn poll(&self, io: &mut Io<'_>) -> Option<Result<Answer, QueryError>> {
+        let (response, trailer) = match self.exchange.poll(io)? {
             Ok(received) => received,
             Err(error) => {
                 return Some(Err(QueryError::NoAnswer(format!("{}: {error}", self.gate.address))));
@@ -148,14 +136,9 @@ impl StatusQuery {
                 positions.as_ref().map(|_| Basis::Shutdown)
             }
             (ZoneResponse::Status { .. }, None) => {
-                // A node of an earlier version answers a vote request only after a linearizable
-                // read. This one changes nothing, because it names a witness that does not exist.
-                let nobody = Witness { zone: zone.own, terms: Terms::default(), over: None };
-                let (own, stand) = (zone.says(Vec::new()), WitnessRequest::Stand(nobody, u64::MAX));
-                let vote = RequestKind::Vote(Box::new(own), stand, zone.claim.zone);
-                self.exchange = Exchange::start(io, zone, &self.gate, vote);
-                self.untested = Some(Box::new(response));
-                return None;
+                let address = &self.gate.address;
+                let why = format!("{address} runs a version older than 0.3.0: upgrade it");
+                return Some(Err(QueryError::Refused(why)));
             }
             (_, trailer) => trailer.as_ref().filter(|it| it.is_confirmed).map(|_| Basis::Majority),
         };

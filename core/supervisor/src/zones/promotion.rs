@@ -93,8 +93,6 @@ pub enum Cancellation {
     Superseded,
     /// The primary zone stopped responding.
     Unresponsive,
-    /// A node of an earlier version cannot give the required proof.
-    NoProof,
     /// The primary zone did not complete it in time.
     TimedOut,
 }
@@ -224,7 +222,7 @@ impl State {
                 Err(error) => Outcome::Failed(error),
             },
             Phase::Probing(view, queries, best) => {
-                let owner = probe(io, zone_of(view, io.app)?, queries, best)?;
+                let owner = probe(io, queries, best)?;
                 let view = core::mem::take(view);
                 return Some(self.on_probed(io, &view, owner));
             }
@@ -250,8 +248,7 @@ impl State {
             }
             Phase::Requesting(update) => {
                 let requested = update.poll(io, |app| {
-                    let request =
-                        app.zone.as_mut().and_then(|zone| zone.request_handover(lossless));
+                    let request = app.zone.as_mut().and_then(Zone::request_handover);
                     request.map_or(Edit::Abort, |_| Edit::Write)
                 });
                 match requested? {
@@ -340,22 +337,17 @@ impl State {
     fn on_owner(&self, io: &mut Io<'_>, view: &View, owner: Owner) -> Phase {
         let Options { is_confirmed, lossless, lease_expired, .. } = self.options;
         let zone = zone_of(view, io.app).expect("the view has a zone");
-        let copies: Vec<&Followed> = view.followed(io.app).map(|(_, report)| report).collect();
         let furthest = view.furthest(io.app);
         let best = furthest.map(|(_, report)| report);
-        let plan =
-            Facts { zone, copies: &copies, best, owner, lease_expired, now_ms: io.wall_ms }.plan();
+        let plan = Facts { zone, best, owner, lease_expired, now_ms: io.wall_ms }.plan();
         let plan = match (plan, self.handover) {
             (Ok(Plan::Failover), Some(_)) => return cancel(io, Cancellation::Unresponsive),
-            (Ok(Plan::UnconfirmedHandover), Some(_)) if lossless => {
-                return cancel(io, Cancellation::NoProof);
-            }
             (_, Some(_)) => return self.keep_waiting(io),
             (Ok(Plan::TakeBack) | Err(Obstacle::NoCopy), None) if io.now() < self.until => {
                 return self.keep_waiting(io);
             }
             // Until the primary zone has recovered or its time is up, the method is not known.
-            (Ok(Plan::Handover | Plan::UnconfirmedHandover), None)
+            (Ok(Plan::Handover), None)
                 if owner == Owner::NoReplica
                     && !lossless
                     && io.now() < self.until.after_ms(FAILOVER_MS) =>
@@ -383,14 +375,9 @@ fn cancel(io: &mut Io<'_>, why: Cancellation) -> Phase {
 }
 
 /// Returns whether the primary zone can hand the application over now.
-fn probe(
-    io: &mut Io<'_>,
-    zone: &Zone,
-    queries: &mut Vec<StatusQuery>,
-    best: &mut Owner,
-) -> Option<Owner> {
-    queries.retain_mut(|query| {
-        let (basis, can_hand_over) = match query.poll(io, zone) {
+fn probe(io: &mut Io<'_>, queries: &mut Vec<StatusQuery>, best: &mut Owner) -> Option<Owner> {
+    queries.retain(|query| {
+        let (basis, can_hand_over) = match query.poll(io) {
             None => return true,
             Some(Ok(Answer::Offer(statement, _))) => (Some(statement.basis), true),
             Some(Ok(Answer::Empty { basis, is_stopped, .. })) => (basis, is_stopped),
@@ -398,13 +385,12 @@ fn probe(
         };
         *best = (*best).max(match basis {
             Some(Basis::Majority) if can_hand_over => Owner::Ready,
-            Some(Basis::Legacy) if can_hand_over => Owner::Legacy,
-            Some(Basis::Majority | Basis::Legacy) => Owner::NoReplica,
+            Some(Basis::Majority) => Owner::NoReplica,
             _ => Owner::Silent,
         });
         false
     });
-    (queries.is_empty() || *best >= Owner::Legacy).then_some(*best)
+    (queries.is_empty() || *best == Owner::Ready).then_some(*best)
 }
 
 /// Makes this zone the primary from its best replica, without the current primary zone's

@@ -60,8 +60,8 @@ impl Search {
         io: &mut Io<'_>,
         standby: &mut Standby,
     ) -> Option<Result<Box<Source>, String>> {
-        self.queries.retain_mut(|query| {
-            match query.poll(io, &self.zone) {
+        self.queries.retain(|query| {
+            match query.poll(io) {
                 None => return true,
                 Some(Ok(answer)) => {
                     let announcement = match &answer {

@@ -131,16 +131,11 @@ pub(super) fn is_lossless(doc: &PromoteDoc) -> bool {
 
 /// Describes the consequences of a promotion, for the confirmation prompt.
 pub(super) fn describe_promotion(doc: &PromoteDoc) -> String {
-    let PromoteDoc { name, how, lossless, at_ms, silent_ms, left_ms, changes } = doc;
+    let PromoteDoc { name, how, at_ms, silent_ms, left_ms, changes, .. } = doc;
     match &how[..] {
-        "moved" if *lossless => format!(
-            "The other zone will hand {name} over to this one: the program stops there and starts \
-             here, and nothing is lost."
-        ),
         "moved" => format!(
             "The other zone will hand {name} over to this one: the program stops there and starts \
-             here. A node runs an earlier version, which cannot prove that every commit was \
-             replicated. Any unreplicated commits are quarantined there in a file."
+             here, and nothing is lost."
         ),
         "taken_back" => format!(
             "{name} was being handed over to another zone. If that zone has already started it, \
@@ -265,9 +260,6 @@ impl Show for FollowedDoc {
             _ if *at_ms == 0 => "has a replica of unknown age".to_owned(),
             _ => format!("has change {changes}, and every commit made before {}", moment(*at_ms)),
         };
-        if self.whole && self.unconfirmed {
-            text += ", unproven";
-        }
         match (left_ms, silent_ms) {
             (Some(left), _) => {
                 text += &format!("; the primary zone was shut down cleanly at {}", utc(*left));

@@ -71,7 +71,7 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             }
             1 => zone.call_off(),
             2..10 if zone.runs() => commits[at].push(step),
-            2..5 => drop(zone.request_handover(true)),
+            2..5 => drop(zone.request_handover()),
             5..10 if other.gives.is_some() && other.gives == zone.wish() => {
                 mark("handed over");
                 zone.hear(&other.says(Vec::new()));

@@ -3,8 +3,8 @@
 //! [`promotion`](quorate_core::apps::zone::promotion) composed as in the runtime.
 //!
 //! Each read, response and transfer is a separate step, and steps interleave at random. Nodes
-//! crash, shut down, and lose quorum while the other zone can still reach them. Some run an earlier
-//! version. The operator only uses `--lossless`.
+//! crash, shut down, and lose quorum while the other zone can still reach them. The operator only
+//! uses `--lossless`.
 //!
 //! Properties:
 //!
@@ -29,7 +29,6 @@ pub(crate) const MARKS: &[&str] = &[
     "handed over",
     "refused: failover",
     "refused: take back",
-    "refused: no proof",
     "copied at shutdown",
     "failed over after a restart",
     "elected",
@@ -81,7 +80,6 @@ struct Node {
     /// Whether the node is partitioned from its own zone.
     is_cut: bool,
     is_leaving: bool,
-    is_legacy: bool,
     /// The node's last view of the registry.
     seen: ZoneRegistry,
     commits: Vec<u32>,
@@ -98,9 +96,6 @@ struct World<'a> {
     nodes: Vec<Node>,
     /// Whether the zones can reach each other.
     is_linked: bool,
-    /// Whether the lag limit is checked. Earlier versions give no proof of lag, so runs that
-    /// include them are exempt.
-    is_lag_proven: bool,
     /// Every acknowledged commit, with its time.
     acked: Vec<(u32, u64)>,
     mark: &'a dyn Fn(&'static str),
@@ -137,12 +132,12 @@ impl<'a> World<'a> {
             lock: None,
             base: 0,
         });
-        let has_legacy = rng.below(4) == 0;
+        // Saved seeds depend on this draw.
+        let _ = rng.below(4);
         let node = |at: usize| Node {
             is_up: true,
             is_cut: false,
             is_leaving: false,
-            is_legacy: has_legacy && rng.below(3) == 0,
             seen: registries[at / NODES].clone(),
             commits: Vec::new(),
             copied: None,
@@ -151,15 +146,7 @@ impl<'a> World<'a> {
             poll: None,
         };
         let nodes = (0..2 * NODES).map(node).collect();
-        World {
-            now_ms: 1,
-            registries,
-            nodes,
-            is_linked: true,
-            is_lag_proven: !has_legacy,
-            acked: Vec::new(),
-            mark,
-        }
+        World { now_ms: 1, registries, nodes, is_linked: true, acked: Vec::new(), mark }
     }
 
     fn now(&self) -> Time {
@@ -390,15 +377,7 @@ impl<'a> World<'a> {
                 let registry = &mut self.registries[zone];
                 registry.zone.hear(announcement);
                 let unlocked = registry.zone.gives.filter(|_| registry.lock.is_none());
-                if !self.nodes[to].is_legacy {
-                    return Some(PollStage::Unlocked(unlocked));
-                }
-                Some(answer(
-                    &self.registries[zone].zone,
-                    self.positions(to)?,
-                    (unlocked, BTreeSet::new()),
-                    Basis::Legacy,
-                ))
+                Some(PollStage::Unlocked(unlocked))
             }
             PollStage::Unlocked(unlocked) => {
                 let ZoneRegistry { zone, members, primary, .. } = &self.registries[zone];
@@ -452,9 +431,6 @@ impl<'a> World<'a> {
             (self.mark)("handed over");
             self.start_from(node);
         }
-        if !self.is_lag_proven {
-            return Ok(());
-        }
         let checked = self.has_commits_before(node, report.at_ms);
         checked.map_err(|lacks| {
             format!("a replica must have every commit before the time that it reports: {lacks}")
@@ -472,15 +448,13 @@ impl<'a> World<'a> {
         let probe = |node: usize| match self.positions(node) {
             _ if !self.is_linked || !self.has_majority(node) => Owner::Silent,
             None => Owner::NoReplica,
-            Some(_) if self.nodes[node].is_legacy => Owner::Legacy,
             Some(_) => Owner::Ready,
         };
         let best = self.best(zone).map(|(_, copy)| copy);
         let reported = best.and_then(|copy| Owner::reported(copy, self.now_ms));
         let owner = reported.or(nodes_of(1 - zone).map(probe).max()).unwrap_or(Owner::Silent);
-        let copies: Vec<&Followed> = self.reports(zone).into_iter().map(|it| it.1).collect();
         let (zone, now_ms) = (&self.registries[zone].zone, self.now_ms);
-        Facts { zone, copies: &copies, best, owner, lease_expired: false, now_ms }.plan()
+        Facts { zone, best, owner, lease_expired: false, now_ms }.plan()
     }
 
     /// Simulates `quorate zone promote --lossless`. A second call during a handover cancels the
@@ -496,14 +470,14 @@ impl<'a> World<'a> {
         match (plan, plan.is_lossless()) {
             (Plan::Failover, false) => (self.mark)("refused: failover"),
             (Plan::TakeBack, false) => (self.mark)("refused: take back"),
-            (_, false) => (self.mark)("refused: no proof"),
+            (_, false) => unreachable!("no zone lacks a lease here"),
             (Plan::Failover, true) => {
                 let (node, sums) = self.best(zone).map(|it| (it.0, it.1.sums())).expect("a copy");
                 self.registries[zone].zone.take(sums);
                 self.start_from(node);
             }
             (Plan::TakeBack, true) => self.registries[zone].zone.take_back(),
-            (_, true) => drop(self.registries[zone].zone.request_handover(true)),
+            (_, true) => drop(self.registries[zone].zone.request_handover()),
         }
     }
 
@@ -517,7 +491,6 @@ impl<'a> World<'a> {
         self.is_linked = true;
         for node in 0..2 * NODES {
             self.heal_node(node);
-            self.nodes[node].is_legacy = false;
         }
         let zone = self.standby_zone();
         for _ in 0..HEALED_STEPS {
@@ -555,7 +528,7 @@ impl<'a> World<'a> {
         match (self.plan(zone), self.best(zone)) {
             (Ok(Plan::Failover), Some((node, copy))) => {
                 (self.mark)("failed over after a restart");
-                self.has_commits_before(node, if self.is_lag_proven { copy.at_ms } else { 0 })
+                self.has_commits_before(node, copy.at_ms)
             }
             (plan, _) => {
                 Err(format!("a restarted standby must be able to fail over: found plan {plan:?}"))
@@ -569,7 +542,7 @@ impl<'a> World<'a> {
         let zone = self.standby_zone();
         let is_recent = |copy: &Followed| copy.lag_ms(self.now_ms).is_some_and(|lag| lag <= LAG_MS);
         let candidate = self.reports(zone).into_iter().find(|(_, copy)| is_recent(copy));
-        let Some((node, copy)) = candidate.filter(|_| self.is_lag_proven) else { return Ok(()) };
+        let Some((node, copy)) = candidate else { return Ok(()) };
         let mut entry = self.registries[zone].zone.clone();
         entry.stand_with(copy);
         nodes_of(zone).for_each(|node| self.heal_node(node));

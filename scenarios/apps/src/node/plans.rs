@@ -223,12 +223,13 @@ fn draw_with(
         zones: None,
         stop_within: Duration(500 << rng.below(4)),
         saves: None,
-        legacy: (rng.below(5) == 0).then_some(0),
         scrubs: false,
         medium: Medium::default(),
         keys: Vec::new(),
         sizes,
     };
+    // Saved seeds depend on this draw.
+    let _ = rng.below(5);
     extend(&mut sites);
     let single_cuts = sites.sizes.len() > WITNESS && rng.below(10) == 0;
     let reliable_links = !single_cuts && rng.below(4) == 0;

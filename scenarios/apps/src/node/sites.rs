@@ -44,8 +44,6 @@ pub(super) struct Sites {
     pub(super) stop_within: Span,
     /// Set if the singleton has a slow final save, and leaves files for a slow last capture.
     pub(super) saves: Option<Saves>,
-    /// A node that answers other zones without a trailer, as earlier versions do.
-    pub(super) legacy: Option<usize>,
     /// Whether the nodes scrub their replicas, so that damage in use is covered too.
     pub(super) scrubs: bool,
     pub(super) medium: Medium,

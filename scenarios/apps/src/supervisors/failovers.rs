@@ -172,7 +172,6 @@ fn best_replica(world: &mut World) -> Checked {
 
 fn primary_without_a_quorum(world: &mut World) -> Checked {
     world.zones(&[1, 1], json!({}))?;
-    world.nodes[0].link.is_legacy = world.rng.one_in(2);
     world.set_cut(0, true);
     world.wait(9_000)?;
     let is_explained =
@@ -180,7 +179,6 @@ fn primary_without_a_quorum(world: &mut World) -> Checked {
     world.check(is_explained, "a standby reports that the primary zone has no quorum")?;
     force(world, 1, 4_000)?;
     world.warned(1, "was not renewed in time")?;
-    world.nodes[0].link.is_legacy = false;
     world.set_cut(0, false);
     world.settle()
 }
@@ -380,7 +378,7 @@ fn dead_endpoints(world: &mut World) -> Checked {
     world.nodes[survivor].link.is_mute = true;
     (1..4).filter(|it| *it != survivor).for_each(|node| world.kill(node));
     world.wait(50)?;
-    world.edit_zone(1, |zone| _ = zone.request_handover(true));
+    world.edit_zone(1, |zone| _ = zone.request_handover());
     world.within(1_300, "a zone is reached through any of its nodes", |it| {
         it.zone(0).gives.is_some()
     })?;

@@ -215,7 +215,7 @@ fn superseded(world: &mut World) -> Checked {
     // Another command cancels the request, and makes its own.
     world.edit_zone(1, |zone| {
         zone.call_off();
-        zone.request_handover(true);
+        zone.request_handover();
     });
     let request = world.zone(1).wish();
     world.ends_with(node, 0..=1_500, &Outcome::Cancelled(Cancellation::Superseded))?;
@@ -264,26 +264,9 @@ fn corrupt_replica(world: &mut World) -> Checked {
 
 fn earlier_version(world: &mut World) -> Checked {
     world.zones(&[1, 1], json!({}))?;
-    if world.rng.one_in(2) {
-        world.start_promotion(1, LOSSLESS);
-        world.within(200, "the handover is requested", |it| it.zone(1).wish().is_some())?;
-        world.nodes[0].link.is_legacy = true;
-        world.ends_with(1, 0..=3_000, &Outcome::Cancelled(Cancellation::NoProof))?;
-    }
     world.nodes[0].link.is_legacy = true;
-    world.wait(3_000)?;
-    world.start_promotion(1, LOSSLESS);
-    let outcome = world.outcome(1, 0..=500)?;
-    let is_refused =
-        matches!(&outcome, Outcome::NotLossless(it) if it.plan == Plan::UnconfirmedHandover);
-    world.check(is_refused, "a primary without proof allows no lossless switchover")?;
-    if world.rng.one_in(2) {
-        // The last confirmation is then too old to rely on.
-        world.stop()?;
-        world.wait(16_000)?;
-    }
-    world.promote(1, FORCED, 0..=7_000, &Outcome::Promoted)?;
-    has_switched(world, 1)?;
+    let is_refused = |it: &World| it.followed(1).is_some_and(|it| it.why.contains("upgrade it"));
+    world.within(9_000, "a primary that gives no proof is refused with advice", is_refused)?;
     world.nodes[0].link.is_legacy = false;
     world.settle()
 }

@@ -172,7 +172,7 @@ impl World {
         )?;
         let Some(report) = self.followed(node) else { return Ok(()) };
         let is_current = report.is_current(self.wall_ms()) && report.why.is_empty();
-        let is_right = report.claim == Some(self.zone(host.zone).claim) && !report.unconfirmed;
+        let is_right = report.claim == Some(self.zone(host.zone).claim);
         ensure(
             is_current && is_right,
             "a standby is current",

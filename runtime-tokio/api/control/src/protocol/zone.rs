@@ -142,10 +142,6 @@ pub struct FollowedDoc {
     /// replica is incomplete or of unknown age.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
-    /// Whether this node or the primary zone's node runs an older version, in which case `at_ms`
-    /// and `lag_ms` are unverified.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unconfirmed: bool,
     /// The number of changes that the replicas contain.
     pub changes: u64,
     /// The replica has every commit acknowledged before this time, in milliseconds since the Unix

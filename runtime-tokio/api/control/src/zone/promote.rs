@@ -14,8 +14,6 @@ use crate::protocol::zone::{PromoteDoc, ZoneAnswer};
 use crate::protocol::{Code, Failure};
 use crate::volumes;
 
-const NO_PROOF: &str = "a node in one of the two zones runs an older version, which cannot prove that every commit was replicated";
-
 impl Zones<'_> {
     /// Each zone has its own secrets, and a handover would stop a program that works.
     async fn check_secrets(&self, name: &Name) -> Result<(), Failure> {
@@ -99,7 +97,6 @@ fn cause(cancellation: Cancellation) -> &'static str {
         Cancellation::Unresponsive => {
             "the other zone stopped responding or has no usable replica, so another attempt would fail over"
         }
-        Cancellation::NoProof => NO_PROOF,
         Cancellation::TimedOut => {
             "this zone did not get the last commits in time, so the other remains the primary zone"
         }
@@ -134,11 +131,6 @@ fn not_lossless(name: &Name, Decision { plan, best, .. }: &Decision) -> Failure 
             ),
             "Start it and try again",
         ),
-        (Plan::Failover, None) => (
-            "the other zone has not confirmed that every commit was replicated to this zone"
-                .to_owned(),
-            "Try again when a majority of its nodes and an in-sync replica are reachable",
-        ),
         (Plan::TakeBack, _) => (
             format!("this zone has offered `{name}` to another zone, which may have started it"),
             "Try again when the zones can reach each other",
@@ -147,7 +139,11 @@ fn not_lossless(name: &Name, Decision { plan, best, .. }: &Decision) -> Failure 
             "this zone has no lease, and the witness may have elected another zone".to_owned(),
             "Restore the connection to the witness or to the other zones",
         ),
-        _ => (NO_PROOF.to_owned(), "Upgrade all nodes of both zones"),
+        _ => (
+            "the other zone has not confirmed that every commit was replicated to this zone"
+                .to_owned(),
+            "Try again when a majority of its nodes and an in-sync replica are reachable",
+        ),
     };
     Failure::refused(format!(
         "nothing was changed: {why}. {remedy}, or review the risk with `quorate zone promote {name}`"

@@ -127,8 +127,8 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
             super::unlinked_remedy(name)
         ));
     }
-    let copies = || view.followed(name).map(|(_, copy)| copy);
-    if !copies().any(|copy| copy.is_current(now_ms()) || copy.why == STOPPED_THERE) {
+    if !view.followed(name).any(|(_, copy)| copy.is_current(now_ms()) || copy.why == STOPPED_THERE)
+    {
         return Some(match best.silent_ms {
             Some(since) => format!(
                 "the primary zone has not responded since {}. If it is lost, {promote} shows what \
@@ -140,12 +140,7 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
                  may be in progress, or a disk may hang: run `quorate doctor` on the replicas' nodes".to_owned(),
         });
     }
-    copies().any(|copy| copy.unconfirmed || !copy.checks_proof).then(|| {
-        format!(
-            "a node in one of the two zones runs an older version, so the lag cannot be verified \
-             and `quorate zone promote {name} --lossless` is refused. Upgrade all nodes"
-        )
-    })
+    None
 }
 
 /// Describes a setting in `zones` that is not in effect.
@@ -211,7 +206,6 @@ pub(super) fn document(hosted: &Hosted, view: &View, name: &Name, zone: &Zone) -
                 whole: followed.claim.is_some(),
                 current: followed.is_current(now_ms()),
                 lag_ms: followed.lag_ms(now_ms()),
-                unconfirmed: followed.unconfirmed || !followed.checks_proof,
                 changes: followed.reach().1,
                 at_ms: followed.at_ms,
                 silent_ms: followed.silent_ms,

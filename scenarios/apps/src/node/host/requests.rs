@@ -62,9 +62,8 @@ impl Node {
 
     pub(super) fn reply(&mut self, id: u64, mut reply: ZoneReply, fx: Fx<'_>) {
         let (to, theirs) = self.incoming.remove(&id).expect("a request is answered once");
-        if let ZoneReply::Send(response, trailer) = &mut reply {
+        if let ZoneReply::Send(response, _) = &mut reply {
             *response = through_the_wire(response);
-            trailer.take_if(|_| self.sites.legacy == Some(self.sites.index(self.cx.me)));
         }
         if !self.is_cut_off() {
             fx.send_now(to, NodeMessage::Reply(theirs, Some(reply)));

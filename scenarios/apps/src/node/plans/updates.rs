@@ -35,7 +35,6 @@ pub(super) fn sites(only_moves: bool) -> Sites {
         ttl: Span(3_000),
         stop_within: Span(1_000),
         saves: None,
-        legacy: None,
         scrubs: false,
         medium: <_>::default(),
         keys: Vec::new(),
