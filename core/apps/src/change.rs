@@ -21,7 +21,6 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     definition.check_variables()?;
     crate::routing::check_unique(view, definition)?;
     crate::stack_ports::check(view, definition)?;
-    crate::imported::check(view, definition)?;
     crate::data_paths::check(view, definition)?;
     crate::commit_gate::check(view, definition)?;
     if definition.artifact.is_some()

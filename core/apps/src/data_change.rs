@@ -6,6 +6,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::backend::Mount;
 use crate::definition::Definition;
 use crate::deploy::awaits_first_version;
 use crate::record::View;
@@ -108,6 +109,28 @@ impl Place<'_> {
             None => is_within(self.path, it.path),
         })
     }
+}
+
+/// Returns a named volume that `next` and another application both mount, and the other's name, if only one
+/// replicates it. They then see different files.
+#[must_use]
+pub fn split_volume<'a>(view: &'a View, next: &'a Definition) -> Option<(&'a str, &'a Name)> {
+    let volumes = |of: &'a Definition| {
+        let mounts = of.mounts.iter().filter_map(|it| Mount::read(it));
+        mounts.filter(Mount::is_volume).map(|it| it.source)
+    };
+    let mut others = view.apps().filter(|(name, _)| **name != next.name);
+    others.find_map(|(name, app)| {
+        let replicates = |of: &Definition, volume: &str| {
+            of.files.iter().chain(of.volume.values().map(|it| &it.path)).any(|it| it == volume)
+        };
+        // Two that both list it have chosen a directory each.
+        let is_split = |volume: &&str| {
+            volumes(&app.definition).any(|it| it == *volume)
+                && replicates(next, volume) != replicates(&app.definition, volume)
+        };
+        volumes(next).find(is_split).map(|volume| (volume, name))
+    })
 }
 
 #[cfg(test)]

@@ -11,6 +11,9 @@ use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_platform::sys;
 use tracing::warn;
 
+/// Maximum size of a file that [`read_text`] reads, in bytes.
+pub(super) const MAX_TEXT_BYTES: usize = 1 << 20;
+
 /// Returns the raw bytes of an argument.
 pub(super) fn blob(text: OsString) -> Blob {
     Blob(text.into_vec())
@@ -64,6 +67,29 @@ pub(super) fn read(file: &Path, max_bytes: u64) -> Result<Vec<u8>, Failure> {
     Ok(text)
 }
 
+/// Reads a text file as editors and shells save it.
+pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
+    decode(&read(file, MAX_TEXT_BYTES as u64)?).ok_or_else(|| {
+        Failure::usage(format!(
+            "{}: this is not UTF-8 text: save the file as UTF-8",
+            file.display()
+        ))
+    })
+}
+
+/// Returns the text without a byte order mark, and with `\n` as the line ending.
+fn decode(bytes: &[u8]) -> Option<String> {
+    // Windows PowerShell redirects output as UTF-16.
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest).ok()?,
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest).ok()?,
+        _ => str::from_utf8(bytes).ok()?.to_owned(),
+    };
+    // A parser may take a zero byte for the end of the file.
+    (!text.contains('\0'))
+        .then(|| text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
 /// Like [`read`], for a secret. Warns if all users of this machine can read the file.
 pub(super) fn read_secret(file: &Path, max_bytes: u64) -> Result<Vec<u8>, Failure> {
     let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
@@ -85,4 +111,19 @@ pub(super) fn unreadable(path: &Path, error: &io::Error) -> Failure {
         _ => Code::Storage,
     };
     Failure::new(code, format!("{}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_marks_and_line_endings_are_removed() {
+        for bytes in [&b"\xef\xbb\xbfa\r\nb"[..], b"\xff\xfea\0\r\0\n\0b\0", b"a\rb"] {
+            assert_eq!(decode(bytes).as_deref(), Some("a\nb"));
+        }
+        for bytes in [b"a\n\xe9", b"a\n\0"] {
+            assert_eq!(decode(bytes), None);
+        }
+    }
 }

@@ -36,7 +36,7 @@ fn scope_of(command: &Command) -> Scope {
         | Command::Setup(_)
         | Command::Server(_)
         | Command::Id { node: Some(_), .. }
-        | Command::App(AppCommand::Init(_) | AppCommand::Import(_))
+        | Command::App(AppCommand::Init(_))
         | Command::Backup(
             BackupCommand::List(_) | BackupCommand::Verify { .. } | BackupCommand::Delete { .. },
         )

@@ -9,7 +9,7 @@ mod bootstrap;
 mod clients;
 mod cluster;
 mod commands;
-mod compose;
+mod container_settings;
 mod containers;
 mod databases;
 mod disk;

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `compose`, `files`, `reading`, `checkout` | find Compose, and have it read a project |
 //! | `variables`, `templates`, `assignment` | merge its variables with the stored ones, and change them later |
+//! | [`substitution`], `command_line` | Compose's rules for `${NAME}`, and for a command in one string |
 //! | `draft`, `earlier`, `mounts`, `ports`, `site`, `settings` | turn that into a definition and a [`Project`] |
 //! | [`shipment`], `databases`, `rules` | select the files that a deploy uploads |
 //! | `planning`, `migrate` | list its mounts for the plan; read what 0.3.0 has stored |
@@ -36,6 +37,7 @@
 
 mod assignment;
 mod checkout;
+mod command_line;
 mod compose;
 mod databases;
 pub mod delivery;
@@ -60,6 +62,7 @@ mod rules;
 mod settings;
 pub mod shipment;
 mod site;
+pub mod substitution;
 mod templates;
 #[cfg(test)]
 mod tests;

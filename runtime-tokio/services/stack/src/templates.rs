@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_apps::stack::plan::variables::{ENVIRONMENT, Values, Variables};
-use quorate_compose::{referenced, split_command, substitute};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 
+use crate::command_line::split_command;
 use crate::error::Error;
 use crate::model::{entries, items, literal, services};
+use crate::substitution::{referenced, substitute};
 
 /// The settings of a service, besides its environment, that a new value may change.
 const SETTINGS: [&str; 7] =

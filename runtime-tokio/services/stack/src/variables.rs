@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};
 
 use quorate_apps::stack::plan::variables::{ENVIRONMENT, REPOSITORY, Side, Values, Variables};
-use quorate_compose::substitute;
 use serde_json::{Value as Json, json};
 
 use crate::checkout::Checkout;
@@ -17,6 +16,7 @@ use crate::error::{Error, failed};
 use crate::files::{Files, TRANSIENT, config};
 use crate::model::{entries, items, literal, services, text};
 use crate::settings::Options;
+use crate::substitution::substitute;
 use crate::templates::Templates;
 
 /// These describe the user who runs the command, so the first deploy's values stay.

@@ -16,8 +16,7 @@ const WASM: &str = "wasm32-unknown-unknown";
 const PLATFORMS: [(&str, &str); 5] =
     [("macos", MACOS), ("arm64", ARM64), ("windows", WINDOWS), ("wasm", WASM), ("wsl", WINDOWS)];
 /// The packages in `runtime-tokio` that compile for every platform.
-const PORTABLE: [&str; 4] =
-    ["quorate-capsule", "quorate-compose", "quorate-name-service", "quorate-yaml"];
+const PORTABLE: [&str; 2] = ["quorate-capsule", "quorate-name-service"];
 /// The dev profile optimises these packages, which would include their build scripts.
 const OPTIMISED: &str =
     "blake3 crc32fast curve25519-dalek num-traits serde serde_core serde_json zmij";

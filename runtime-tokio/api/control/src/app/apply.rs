@@ -6,7 +6,6 @@ use quorate_backup::Location;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::request::{Refusal, Request, rollback_target};
 use quorate_core::apps::deploy::{Change, Kind, Origin};
-use quorate_core::apps::imported::split_volume;
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::History;
 use quorate_core::apps::placement::explain;
@@ -267,7 +266,7 @@ fn dependency_note(view: &View, next: &Definition) -> Option<String> {
 }
 
 fn split_note(view: &View, next: &Definition) -> Option<String> {
-    let (volume, other) = split_volume(view, next)?;
+    let (volume, other) = data_change::split_volume(view, next)?;
     Some(format!(
         "`{other}` also mounts the volume `{volume}`, but the two do not see the same files, because \
          only one replicates it: `quorate deploy` runs a Compose file whose services share a volume"

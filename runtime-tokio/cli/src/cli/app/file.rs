@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_compose::{Variables, dotenv};
 use quorate_core::apps::definition::{Definition, MAX_LISTED, MAX_WORDS_BYTES};
 use quorate_core::apps::sealed_env::SealedEnv;
+use quorate_stack::substitution::Variables;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
+use super::dotenv;
 use crate::cli::input;
 use quorate_control::protocol::Failure;
 
@@ -36,14 +37,14 @@ pub(in crate::cli) fn write(definition: &Definition) -> Result<String, toml::ser
 type ParseError = (Option<usize>, String);
 
 /// Returns this process's environment variables, except those that are not UTF-8.
-pub(super) fn environment() -> Variables {
+fn environment() -> Variables {
     std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .collect()
 }
 
 /// Parses and validates a definition whose `env_file` is relative to `directory`.
-pub(super) fn parse_in(directory: &Path, text: &[u8]) -> Result<Definition, ParseError> {
+fn parse_in(directory: &Path, text: &[u8]) -> Result<Definition, ParseError> {
     let text = std::str::from_utf8(text).map_err(|_| {
         (None, "the file is not valid UTF-8: a definition is a TOML file; see `quorate app apply --help`".to_owned())
     })?;
@@ -103,8 +104,7 @@ fn read_env_files(directory: &Path, files: &DeValue<'_>) -> Result<Variables, Fa
         )));
     }
     for path in paths {
-        dotenv::read(&directory.join(path), &environment, &mut variables)
-            .map_err(|error| Failure::usage(error.to_string()))?;
+        dotenv::read(&directory.join(path), &environment, &mut variables)?;
     }
     Ok(variables)
 }
@@ -173,7 +173,7 @@ mod tests {
     fn definitions_in_the_guides_parse() {
         let guides = [
             include_str!("../../../../../docs/guides/applications.md"),
-            include_str!("../../../../../docs/reference/compose.md"),
+            include_str!("../../../../../docs/reference/container-settings.md"),
             include_str!("../../../../../docs/guides/discovery.md"),
             include_str!("../../../../../docs/guides/rings.md"),
         ];

@@ -1,9 +1,9 @@
 //! Definitions, secrets and reports of applications, on which `app_commands` builds.
 
 pub(super) mod artifact;
+mod dotenv;
 pub(super) mod exec;
 pub(super) mod file;
-pub(super) mod import;
 pub(super) mod init;
 pub(super) mod print;
 pub(super) mod secret;

@@ -20,6 +20,7 @@ mod file;
 mod flags;
 mod names;
 mod volume;
+mod yaml;
 
 use flags::Flags;
 pub(in crate::cli) use names::USED;

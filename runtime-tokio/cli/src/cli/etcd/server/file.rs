@@ -1,9 +1,9 @@
 //! Reads etcd's YAML file into flags.
 
 use quorate_control::protocol::Failure;
-use quorate_yaml::{Dialect, Entry, Node, Value};
 
 use super::names;
+use super::yaml::{self, Entry, Node, Value};
 
 /// Maximum number of keys. etcd has about a hundred settings.
 const MAX_KEYS: usize = 4_096;
@@ -33,10 +33,8 @@ struct Place {
 const UNKNOWN: &str = "etcd has no such key";
 
 /// Returns the keys in the order in which etcd applies them.
-pub(super) fn read(bytes: &[u8]) -> Result<Vec<Key>, Failure> {
-    let documents = quorate_yaml::decode(bytes)
-        .and_then(|text| quorate_yaml::parse(&text, Dialect::Etcd))
-        .map_err(|error| Failure::usage(error.to_string()))?;
+pub(super) fn read(text: &str) -> Result<Vec<Key>, Failure> {
+    let documents = yaml::parse(text).map_err(|error| Failure::usage(error.to_string()))?;
     let mut keys = Vec::new();
     for (index, document) in documents.iter().enumerate() {
         let ignored = (index > 0).then_some("only the first document of the file is read");

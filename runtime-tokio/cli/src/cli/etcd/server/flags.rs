@@ -53,9 +53,9 @@ impl Flags {
             for (name, given) in std::mem::take(&mut flags.values) {
                 flags.ignore(name, given, "--config-file is given");
             }
-            let bytes = input::read(Path::new(&path), quorate_yaml::MAX_FILE_BYTES as u64)?;
+            let text = input::read_text(Path::new(&path))?;
             let in_file = |why: Failure| Failure::usage(format!("{path}: {}", why.message));
-            flags.add_keys(file::read(&bytes).map_err(in_file)?);
+            flags.add_keys(file::read(&text).map_err(in_file)?);
             flags.values.extend(snapshot.filter(|(_, file)| !file.value.is_empty()));
         }
         flags.values.retain(|_, given| !given.value.is_empty());

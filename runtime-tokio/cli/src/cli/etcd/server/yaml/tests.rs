@@ -1,6 +1,6 @@
 //! Whole files. etcd 3.5 reads each of the accepted forms.
 
-use quorate_yaml::{Dialect, Error, Node, Problem, Value, decode, parse};
+use super::{Node, Value, parse};
 
 /// Writes a tree on one line. `!` marks a replaced key.
 fn outline(node: &Node) -> String {
@@ -19,8 +19,8 @@ fn outline(node: &Node) -> String {
 }
 
 #[track_caller]
-fn read(text: &str, dialect: Dialect) -> String {
-    outline(&parse(text, dialect).unwrap_or_else(|error| panic!("{text:?}: {error}"))[0])
+fn read(text: &str) -> String {
+    outline(&parse(text).unwrap_or_else(|error| panic!("{text:?}: {error}"))[0])
 }
 
 #[test]
@@ -39,30 +39,26 @@ fn the_forms_that_go_accepts_are_read() {
         ("a: !!str\nb: !!int '1'\nc: !!binary eWVz\nd: !!null ''", r#"(a="" b=1 c="yes" d=~)"#),
         ("'<<': {a: 1}", "(<<=(a=1))"),
     ] {
-        assert_eq!(read(text, Dialect::Etcd), expected, "{text:?}");
-        assert_eq!(read(text, Dialect::Compose), expected, "{text:?}");
+        assert_eq!(read(text), expected, "{text:?}");
     }
 }
 
 #[test]
-fn each_dialect_has_its_own_winner_of_a_key() {
+fn the_last_occurrence_of_a_key_wins() {
     let text = "{x: 0, <<: [{x: 1, y: 1, z: 1}, {y: 2, w: 2}], z: 022}";
-    assert_eq!(read(text, Dialect::Compose), "(x=0 z=022 y=1 w=2)");
-    assert_eq!(read(text, Dialect::Etcd), "(!x=0 x=1 y=1 w=2 z=022)");
-    assert_eq!(read("{<<: {a: 1, a: 2}}", Dialect::Etcd), "(!a=1 a=2)");
-    assert_eq!(read("a: !reset b", Dialect::Compose), "(a=~)");
-    assert_eq!(read("a: !reset b", Dialect::Etcd), r#"(a="b")"#);
-    assert_eq!(read("# note\u{2028}a: b", Dialect::Etcd), "(a=b)");
+    assert_eq!(read(text), "(!x=0 x=1 y=1 w=2 z=022)");
+    assert_eq!(read("{<<: {a: 1, a: 2}}"), "(!a=1 a=2)");
+    assert_eq!(read("a: !reset b"), r#"(a="b")"#);
+    assert_eq!(read("# note\u{2028}a: b"), "(a=b)");
 }
 
 #[test]
-fn ambiguous_and_unbounded_files_are_refused() {
+fn invalid_and_unbounded_files_are_refused() {
     let level = |n: usize| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1);
     let doubling = format!("a0: &a0 x\n{}", (1..40).map(level).collect::<String>());
     let chain = |n: usize| format!("a{n}: &a{n} [*a{}]\n", n - 1);
     let chained = format!("a0: &a0 x\n{}", (1..99).map(chain).collect::<String>());
     for (text, why) in [
-        ("a: 1\na: 2", "line 2: invalid YAML: `a` occurs twice"),
         ("a: &a [*a]", "its own anchor"),
         ("<<: 1", "only mappings"),
         ("a:\n\tb: 1", "line 2"),
@@ -73,17 +69,7 @@ fn ambiguous_and_unbounded_files_are_refused() {
         (&chained, "nesting"),
         (&doubling, "aliases"),
     ] {
-        let error = parse(text, Dialect::Compose).unwrap_err().to_string();
+        let error = parse(text).unwrap_err().to_string();
         assert!(error.contains(why), "{text:.40}: {error}");
-    }
-}
-
-#[test]
-fn byte_order_marks_and_line_endings_are_removed() {
-    for bytes in [&b"\xef\xbb\xbfa\r\nb"[..], b"\xff\xfea\0\r\0\n\0b\0", b"a\rb"] {
-        assert_eq!(decode(bytes), Ok("a\nb".to_owned()));
-    }
-    for bytes in [b"a\n\xe9", b"a\n\0"] {
-        assert_eq!(decode(bytes), Err(Error { line: 2, problem: Problem::Encoding }));
     }
 }

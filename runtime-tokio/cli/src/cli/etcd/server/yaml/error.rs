@@ -3,19 +3,16 @@
 /// A problem and its line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}")]
-pub struct Error {
+pub(in crate::cli) struct Error {
     /// The line, counted from 1.
-    pub line: usize,
+    pub(in crate::cli) line: usize,
     /// What is wrong there.
-    pub problem: Problem,
+    pub(in crate::cli) problem: Problem,
 }
 
 /// What is wrong with a line. Messages do not quote values, which may be passwords.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
-    /// The file has an unknown encoding.
-    #[error("this is not UTF-8 text: save the file as UTF-8")]
-    Encoding,
+pub(in crate::cli) enum Problem {
     /// The file exceeds a limit.
     #[error("the file has more than {0} {1}: split or simplify it")]
     TooLarge(usize, &'static str),
@@ -25,11 +22,11 @@ pub enum Problem {
 }
 
 impl Error {
-    pub(crate) fn invalid(line: usize, why: impl Into<String>) -> Error {
+    pub(super) fn invalid(line: usize, why: impl Into<String>) -> Error {
         Error { line, problem: Problem::Invalid(why.into()) }
     }
 
-    pub(crate) fn too_large(line: usize, limit: usize, unit: &'static str) -> Error {
+    pub(super) fn too_large(line: usize, limit: usize, unit: &'static str) -> Error {
         Error { line, problem: Problem::TooLarge(limit, unit) }
     }
 }

@@ -2,73 +2,75 @@
 
 use std::path::Path;
 
-use crate::error::{Error, Located, Problem};
-use crate::interpolate::{Scope, Variables};
-use crate::text::{self, MAX_BYTES};
+use quorate_control::protocol::Failure;
+use quorate_stack::substitution::{self, Variables, substitute};
+
+use crate::cli::input::{self, MAX_TEXT_BYTES};
 
 const BLANKS: [char; 3] = [' ', '\t', '\u{a0}'];
 
+/// What is wrong with a line. Messages do not quote values, which may be passwords.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Problem {
+    #[error(transparent)]
+    Substitution(#[from] substitution::Problem),
+    #[error("the values have more than {} bytes: simplify them", MAX_TEXT_BYTES)]
+    TooLarge,
+    /// That is often a password with a `$`, which would otherwise be cut short.
+    #[error(
+        "`{0}` refers to a variable that is not set: set that, or put the value in single quotes \
+         if its `$` is literal"
+    )]
+    Unset(String),
+    #[error("expected NAME=VALUE: put a value that has several lines in quotes")]
+    Assignment,
+    #[error("the quotes of `{0}` do not enclose its value: close them, or write \\\" for a quote")]
+    Quotes(String),
+}
+
 /// Adds the variables of the file at `path` to `variables`. A `$NAME` in a value refers to these,
 /// or else to `environment`.
-///
-/// # Errors
-///
-/// Fails if the file cannot be read or is invalid, or if a value refers to a variable that is not
-/// set. That is often a password with a `$`, which would otherwise be cut short.
-pub fn read(path: &Path, environment: &Variables, variables: &mut Variables) -> Result<(), Error> {
-    let loaded = load(path, &Variables::new(), environment, variables)?;
-    match loaded.incomplete.into_iter().next() {
-        Some((line, name)) => Err(Located(line, Problem::Unset(name)).in_file(path)),
-        None => Ok(()),
-    }
-}
-
-/// The outcome of [`load`].
-pub(crate) struct Loaded {
-    /// The lines and names of the variables that refer to one that is not set.
-    pub(crate) incomplete: Vec<(usize, String)>,
-    /// The size of the file and of its values.
-    pub(crate) bytes: usize,
-}
-
-/// Like [`read`], but a `$NAME` refers first to `overrides`, and one that is not set is empty.
-pub(crate) fn load(
+pub(super) fn read(
     path: &Path,
-    overrides: &Variables,
-    defaults: &Variables,
+    environment: &Variables,
     variables: &mut Variables,
-) -> Result<Loaded, Error> {
-    parse(&text::read(path)?, overrides, defaults, variables).map_err(|it| it.in_file(path))
+) -> Result<(), Failure> {
+    parse(&input::read_text(path)?, environment, variables)
+        .map_err(|(line, problem)| Failure::usage(format!("{}:{line}: {problem}", path.display())))
 }
 
+/// An error has the number of its line.
 fn parse(
     mut text: &str,
-    overrides: &Variables,
-    defaults: &Variables,
+    environment: &Variables,
     variables: &mut Variables,
-) -> Result<Loaded, Located> {
-    let file_bytes = text.len();
-    let mut incomplete = Vec::new();
+) -> Result<(), (usize, Problem)> {
+    let mut known = environment.clone();
+    known.extend(variables.clone());
+
     let mut line = 1;
     let mut bytes = 0;
     while !text.is_empty() {
-        let layers = [overrides, &*variables, defaults];
-        let mut scope = Scope::new(&layers);
-        let (assignment, rest) = statement(text, &mut scope).map_err(|it| Located(line, it))?;
+        let (assignment, rest) = statement(text, &known).map_err(|problem| (line, problem))?;
         if let Some((name, value)) = assignment {
-            if !scope.unset.is_empty() {
-                incomplete.push((line, name.to_owned()));
-            }
             bytes += value.len();
+            known.insert(name.to_owned(), value.clone());
             variables.insert(name.to_owned(), value);
         }
-        if bytes > MAX_BYTES {
-            return Err(Located(line, Problem::TooLarge(MAX_BYTES, "bytes after substitution")));
+        if bytes > MAX_TEXT_BYTES {
+            return Err((line, Problem::TooLarge));
         }
+
         line += text[..text.len() - rest.len()].matches('\n').count();
         text = rest;
     }
-    Ok(Loaded { incomplete, bytes: file_bytes + bytes })
+    Ok(())
+}
+
+/// Returns the value of the variable `name`, with those of the variables that it refers to.
+fn expand(name: &str, value: &str, known: &Variables) -> Result<String, Problem> {
+    let (value, unset) = substitute(value, known)?;
+    if unset.is_empty() { Ok(value) } else { Err(Problem::Unset(name.to_owned())) }
 }
 
 type Assignment<'a> = (&'a str, String);
@@ -76,7 +78,7 @@ type Assignment<'a> = (&'a str, String);
 /// Reads one line, or several if a value is quoted, and also returns the text after it.
 fn statement<'a>(
     text: &'a str,
-    scope: &mut Scope<'_>,
+    known: &Variables,
 ) -> Result<(Option<Assignment<'a>>, &'a str), Problem> {
     if let Some(rest) = skip_empty_line(text) {
         return Ok((None, rest));
@@ -90,7 +92,7 @@ fn statement<'a>(
         return Err(Problem::Assignment);
     }
     if let Some(rest) = skip_empty_line(rest) {
-        return Ok((scope.get(name).map(|value| (name, value.to_owned())), rest));
+        return Ok((known.get(name).map(|value| (name, value.clone())), rest));
     }
     let rest = rest.trim_start_matches(BLANKS).strip_prefix(['=', ':']);
     let rest = rest.ok_or(Problem::Assignment)?;
@@ -100,13 +102,13 @@ fn statement<'a>(
             let (value, rest) = unquote(inside, is_literal)
                 .and_then(|(value, rest)| Some((value, skip_empty_line(rest)?)))
                 .ok_or_else(|| Problem::Quotes(name.to_owned()))?;
-            (if is_literal { value } else { scope.expand(&value)? }, rest)
+            (if is_literal { value } else { expand(name, &value, known)? }, rest)
         }
         _ => {
             let (value, rest) = split_line(rest);
             let comment = value.match_indices('#').find(|(at, _)| value[..*at].ends_with(BLANKS));
             let value = comment.map_or(value, |(at, _)| &value[..at]);
-            (scope.expand(value.trim_matches(BLANKS))?, rest)
+            (expand(name, value.trim_matches(BLANKS), known)?, rest)
         }
     };
     Ok((Some((name, value)), rest))
@@ -166,10 +168,10 @@ fn unescape_octal<'a>(text: &'a str, value: &mut String) -> &'a str {
 mod tests {
     use super::*;
 
-    fn value(text: &str) -> Result<Option<String>, Located> {
+    fn value(text: &str) -> Result<Option<String>, (usize, Problem)> {
         let environment = Variables::from([("OUTER".into(), "o".into()), ("A".into(), "a".into())]);
         let mut variables = Variables::new();
-        parse(text, &Variables::new(), &environment, &mut variables)?;
+        parse(text, &environment, &mut variables)?;
         Ok(variables.remove("A"))
     }
 
@@ -198,13 +200,14 @@ mod tests {
     fn errors_have_the_line_and_not_the_value() {
         for (text, line, problem) in [
             ("B='1\n2'\nnot an assignment", 3, Problem::Assignment),
+            ("A=pa$sword", 1, Problem::Unset("A".into())),
             ("=1", 1, Problem::Assignment),
             ("\nA=\"open\nB=1", 2, Problem::Quotes("A".into())),
             ("A='a'b", 1, Problem::Quotes("A".into())),
         ] {
-            assert_eq!(value(text), Err(Located(line, problem)), "{text}");
+            assert_eq!(value(text), Err((line, problem)), "{text}");
         }
         let doubling = format!("A=x\n{}", "A=$A$A\n".repeat(64));
-        assert!(matches!(value(&doubling), Err(Located(_, Problem::TooLarge(..)))));
+        assert!(matches!(value(&doubling), Err((_, Problem::TooLarge))));
     }
 }

@@ -2,42 +2,50 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::error::Problem;
-use crate::text::MAX_BYTES;
-
 /// Maximum nesting of `${A:-${B}}`.
 const MAX_DEPTH: usize = 32;
-/// Maximum size of all values after their substitution in one scope, in bytes.
-const MAX_TOTAL_BYTES: usize = 16 << 20;
+/// Maximum size of a value after its substitution, in bytes.
+const MAX_BYTES: usize = 1 << 20;
 
 /// Environment variables, by name.
 pub type Variables = BTreeMap<String, String>;
 
-/// The variables for a substitution.
-pub(crate) struct Scope<'a> {
-    /// The first of these that has a name gives its value.
-    layers: &'a [&'a Variables],
+/// Why a text cannot be substituted. Messages do not quote values, which may be passwords.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Problem {
+    /// The value exceeds a limit.
+    #[error("a value has more than {0} {1}: simplify it")]
+    TooLarge(usize, &'static str),
+    /// A `${` is malformed.
+    #[error("`${{` must begin `${{NAME}}` or `${{NAME:-default}}`: write `$$` for a literal `$`")]
+    Substitution,
+    /// A variable in `${NAME:?message}` has no value.
+    #[error("the variable `{name}` is required: set it in the environment{}", detail(message))]
+    Required {
+        /// The variable.
+        name: String,
+        /// The file's own explanation.
+        message: String,
+    },
+}
+
+fn detail(message: &str) -> String {
+    match message {
+        "" => String::new(),
+        _ => format!(" ({})", message.escape_debug()),
+    }
+}
+
+/// One substitution.
+struct Scope<'a> {
+    variables: &'a Variables,
     /// The variables that were used without a value or a default. They became empty.
-    pub(crate) unset: BTreeSet<String>,
-    expanded_bytes: usize,
+    unset: BTreeSet<String>,
 }
 
 impl<'a> Scope<'a> {
-    pub(crate) fn new(layers: &'a [&'a Variables]) -> Scope<'a> {
-        Scope { layers, unset: BTreeSet::new(), expanded_bytes: 0 }
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Option<&'a str> {
-        self.layers.iter().find_map(|layer| layer.get(name)).map(String::as_str)
-    }
-
-    pub(crate) fn expand(&mut self, text: &str) -> Result<String, Problem> {
-        let expanded = self.expand_at(text, 0)?;
-        self.expanded_bytes += expanded.len();
-        if self.expanded_bytes > MAX_TOTAL_BYTES {
-            return Err(Problem::TooLarge(MAX_TOTAL_BYTES, "bytes after substitution"));
-        }
-        Ok(expanded)
+    fn get(&self, name: &str) -> Option<&'a str> {
+        self.variables.get(name).map(String::as_str)
     }
 
     fn expand_at(&mut self, mut text: &str, depth: usize) -> Result<String, Problem> {
@@ -60,7 +68,7 @@ impl<'a> Scope<'a> {
                 text = rest;
             }
             if expanded.len() > MAX_BYTES {
-                return Err(Problem::TooLarge(MAX_BYTES, "bytes in one value"));
+                return Err(Problem::TooLarge(MAX_BYTES, "bytes"));
             }
         }
         Ok(expanded + text)
@@ -107,13 +115,12 @@ pub fn substitute(
     text: &str,
     variables: &Variables,
 ) -> Result<(String, BTreeSet<String>), Problem> {
-    let layers = [variables];
-    let mut scope = Scope::new(&layers);
-    Ok((scope.expand(text)?, scope.unset))
+    let mut scope = Scope { variables, unset: BTreeSet::new() };
+    Ok((scope.expand_at(text, 0)?, scope.unset))
 }
 
 /// Returns the names of the variables in `text`, also of those in defaults.
-pub fn referenced(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn referenced(text: &str) -> impl Iterator<Item = &str> {
     let starts = text.split("$$").flat_map(|it| it.split('$').skip(1));
     let names = starts.map(|it| split_name(it.strip_prefix('{').unwrap_or(it)).0);
     names.filter(|it| !it.is_empty())
@@ -143,8 +150,7 @@ mod tests {
     #[test]
     fn each_form_is_expanded() {
         let variables = Variables::from([("A".into(), "$1".into()), ("E".into(), String::new())]);
-        let layers = [&variables];
-        let mut scope = Scope::new(&layers);
+        let expand = |text: &str| substitute(text, &variables).map(|(text, _)| text);
         for (text, expanded) in [
             ("$A/${A}b", "$1/$1b"),
             ("$$A $ $1 ë$", "$A $ $1 ë$"),
@@ -153,14 +159,15 @@ mod tests {
             ("${U:-${V:-{$A}}}!", "{$1}!"),
             ("${A:-${U:?}}${E?}$MISSING", "$1"),
         ] {
-            assert_eq!(scope.expand(text).as_deref(), Ok(expanded), "{text}");
+            assert_eq!(expand(text).as_deref(), Ok(expanded), "{text}");
         }
-        assert_eq!(Vec::from_iter(&scope.unset), ["MISSING"]);
+        let (_, unset) = substitute("$A${U:-x}$MISSING", &variables).unwrap();
+        assert_eq!(Vec::from_iter(unset), ["MISSING"]);
         for text in ["${", "${}", "${A", "${A:}", "${A/b/c}", "${Aë}", "${1}"] {
-            assert_eq!(scope.expand(text), Err(Problem::Substitution), "{text}");
+            assert_eq!(expand(text), Err(Problem::Substitution), "{text}");
         }
-        assert!(matches!(scope.expand("${E:?why}"), Err(Problem::Required { .. })));
+        assert!(matches!(expand("${E:?why}"), Err(Problem::Required { .. })));
         let deep = "${U:-".repeat(99) + &"}".repeat(99);
-        assert!(matches!(scope.expand(&deep), Err(Problem::TooLarge(..))));
+        assert!(matches!(expand(&deep), Err(Problem::TooLarge(..))));
     }
 }

@@ -5,25 +5,25 @@
 
 use granit_parser::{ErrorKind, Options, Parser, ScanError, StrInput};
 
-use crate::error::Error;
+use super::error::Error;
 
 /// Maximum nesting of lists and mappings.
-pub(crate) const MAX_DEPTH: usize = 64;
+pub(super) const MAX_DEPTH: usize = 64;
 /// Maximum number of bytes that are parsed in the search for older forms. Each takes a pass over the file.
 const MAX_REPARSED_BYTES: usize = 4 << 20;
 
-pub(crate) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
+pub(super) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
     let mut options = Options::default();
     options.emit_comments = false;
     options.block_scalar_eof_without_line_feed = true;
     Parser::new_from_str_with_options(text, options)
 }
 
-pub(crate) fn too_deep(line: usize) -> Error {
+pub(super) fn too_deep(line: usize) -> Error {
     Error::too_large(line, MAX_DEPTH, "levels of nesting")
 }
 
-pub(crate) fn describe(error: &ScanError) -> Error {
+pub(super) fn describe(error: &ScanError) -> Error {
     match error.kind() {
         ErrorKind::RecursionLimitExceeded => too_deep(error.marker().line()),
         _ => Error::invalid(error.marker().line(), error.info()),
@@ -31,7 +31,7 @@ pub(crate) fn describe(error: &ScanError) -> Error {
 }
 
 /// Returns `text` as valid YAML 1.2.
-pub(crate) fn modernize(mut text: String) -> Result<String, Error> {
+pub(super) fn modernize(mut text: String) -> Result<String, Error> {
     let mut parsed_bytes = 0;
     while let Some(error) = first_error(&text) {
         parsed_bytes += text.len();

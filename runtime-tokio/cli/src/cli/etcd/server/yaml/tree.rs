@@ -6,35 +6,26 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
 
-use crate::error::Error;
-use crate::syntax::{self, MAX_DEPTH};
+use super::error::Error;
+use super::syntax::{self, MAX_DEPTH};
 
 /// Maximum size of the tree in bytes. Aliases can make it exponentially larger than the file.
 const MAX_TREE_BYTES: usize = 16 << 20;
 
-/// The program whose reading of a file counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
-    /// A key may occur once, and wins over a merged one. `!reset` is null.
-    Compose,
-    /// The last occurrence of a key wins, even a merged one. Unicode's line separators end a line.
-    Etcd,
-}
-
 /// A value and its position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Node {
+pub(in crate::cli) struct Node {
     /// The line, counted from 1. For a value in a mapping, that of its key.
-    pub line: usize,
+    pub(in crate::cli) line: usize,
     /// Whether an anchor is defined here, so that the value may be used elsewhere.
-    pub has_anchor: bool,
+    pub(in crate::cli) has_anchor: bool,
     /// The value.
-    pub value: Value,
+    pub(in crate::cli) value: Value,
 }
 
 /// The kinds of values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Value {
+pub(in crate::cli) enum Value {
     /// No value.
     #[default]
     Null,
@@ -50,28 +41,25 @@ pub enum Value {
 
 /// A key of a mapping, with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(in crate::cli) struct Entry {
     /// The key.
-    pub key: String,
+    pub(in crate::cli) key: String,
     /// Its value.
-    pub node: Node,
-    /// Whether the key is written here, but a later occurrence wins. Only [`Dialect::Etcd`] has these.
-    pub is_replaced: bool,
+    pub(in crate::cli) node: Node,
+    /// Whether the key is written here, but a later occurrence wins.
+    pub(in crate::cli) is_replaced: bool,
 }
 
-/// Returns the documents in `text`, which comes from [`decode`](crate::decode).
+/// Returns the documents in `text`, whose lines end with `\n`.
 ///
 /// # Errors
 ///
 /// Fails if the text is not YAML, or exceeds a limit.
-pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Node>, Error> {
-    let text = syntax::modernize(match dialect {
-        Dialect::Compose => text.to_owned(),
-        // Otherwise a comment could hide a key that etcd sees.
-        Dialect::Etcd => text.replace(['\u{85}', '\u{2028}', '\u{2029}'], "\n"),
-    })?;
+pub(in crate::cli) fn parse(text: &str) -> Result<Vec<Node>, Error> {
+    // etcd ends a line at Unicode's separators too, so a comment could otherwise hide a key that it sees.
+    let text = syntax::modernize(text.replace(['\u{85}', '\u{2028}', '\u{2029}'], "\n"))?;
     let parser = syntax::parser(&text);
-    let mut loader = Loader { parser, dialect, anchors: BTreeMap::new(), bytes: 0 };
+    let mut loader = Loader { parser, anchors: BTreeMap::new(), bytes: 0 };
     let mut documents = Vec::new();
     loop {
         match loader.next()? {
@@ -104,7 +92,6 @@ impl Node {
 
 struct Loader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    dialect: Dialect,
     anchors: BTreeMap<usize, Node>,
     /// The size of all nodes so far, with their copies.
     bytes: usize,
@@ -122,16 +109,16 @@ impl<'a> Loader<'a> {
     /// Reads the node that begins with `event`.
     fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Node, Error> {
         self.count((size_of::<Node>(), 0), line, depth)?;
-        let (value, anchor, tag) = match event {
+        let (value, anchor) = match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let kind = tag.as_ref().map(|tag| tag.suffix());
-                (scalar(&value, style, kind, line)?, anchor_id, tag)
+                (scalar(&value, style, kind, line)?, anchor_id)
             }
-            Event::SequenceStart { anchor_id, tag, .. } => {
-                (Value::List(self.children(depth)?), anchor_id, tag)
+            Event::SequenceStart { anchor_id, .. } => {
+                (Value::List(self.children(depth)?), anchor_id)
             }
-            Event::MappingStart { anchor_id, tag, .. } => {
-                (Value::Map(mapping(self.children(depth)?, self.dialect)?), anchor_id, tag)
+            Event::MappingStart { anchor_id, .. } => {
+                (Value::Map(mapping(self.children(depth)?)?), anchor_id)
             }
             Event::Alias { anchor_id, .. } => {
                 let node = self.anchors.get(&anchor_id).cloned();
@@ -142,9 +129,6 @@ impl<'a> Loader<'a> {
             }
             _ => return Err(Error::invalid(line, "a value is missing")),
         };
-        let is_reset =
-            self.dialect == Dialect::Compose && tag.is_some_and(|tag| tag.suffix() == "reset");
-        let value = if is_reset { Value::Null } else { value };
         let node = Node { line, has_anchor: false, value };
         if anchor != 0 {
             self.count(node.measure(), line, depth)?;
@@ -197,7 +181,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&str>, line: usize) -> Res
 }
 
 /// Builds a mapping from alternating keys and values.
-fn mapping(children: Vec<Node>, dialect: Dialect) -> Result<Vec<Entry>, Error> {
+fn mapping(children: Vec<Node>) -> Result<Vec<Entry>, Error> {
     // Each entry, and whether it is merged.
     let mut all = Vec::new();
     let mut children = children.into_iter();
@@ -215,26 +199,18 @@ fn mapping(children: Vec<Node>, dialect: Dialect) -> Result<Vec<Entry>, Error> {
             }
         }
     }
-    // Put the winner of each key first.
-    match dialect {
-        Dialect::Compose => all.sort_by_key(|(_, is_merged)| *is_merged),
-        Dialect::Etcd => all.reverse(),
-    }
+
+    // The last occurrence of a key wins, even a merged one.
     let mut keys = BTreeSet::new();
     let mut entries = Vec::new();
-    for (entry, is_merged) in all {
+    for (entry, is_merged) in all.into_iter().rev() {
         if entry.is_replaced || keys.insert(entry.key.clone()) {
             entries.push(entry);
-        } else if !is_merged && dialect == Dialect::Etcd {
-            entries.push(Entry { is_replaced: true, ..entry });
         } else if !is_merged {
-            let why = format!("`{}` occurs twice", entry.key.escape_debug());
-            return Err(Error::invalid(entry.node.line, why));
+            entries.push(Entry { is_replaced: true, ..entry });
         }
     }
-    if dialect == Dialect::Etcd {
-        entries.reverse();
-    }
+    entries.reverse();
     Ok(entries)
 }
 
