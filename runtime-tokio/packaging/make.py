@@ -178,7 +178,8 @@ def manual(quorate: list[str | Path], version: str, date: str) -> bytes:
         return re.sub(r"^([.'])", r"\\&\1", text, flags=re.MULTILINE)
 
     def said(*command: str) -> str:
-        return run(*quorate, *command, "--help", NO_COLOR="1", COLUMNS="90").rstrip()
+        arguments = (*command, "--help") if command else ("help", "all")
+        return run(*quorate, *arguments, NO_COLOR="1", COLUMNS="90").rstrip()
 
     def commands(text: str) -> list[str]:
         listed = re.search(r"^Commands:\n((?: .*\n?)+)", text, re.MULTILINE)

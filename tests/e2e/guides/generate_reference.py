@@ -9,7 +9,7 @@ fails if a page differs. `run_guides.py` runs that check.
 
 | region            | source                                                           |
 |-------------------|------------------------------------------------------------------|
-| commands          | `--help` of every command                                        |
+| commands          | `help all`, and `--help` of every command                        |
 | settings          | `config show`, and the table of settings in the source           |
 | definition, routes| the OpenAPI document of a node that runs briefly on loopback     |
 | metrics           | the exporters' source, compared with that node's `/metrics`      |
@@ -126,7 +126,7 @@ def text_block(text: str) -> str:
 
 
 def commands(binary: Binary) -> str:
-    top = binary.output("--help")
+    top = binary.output("help", "all")
     global_options = {" ".join(option.split()) for option in GLOBAL_OPTION.findall(top)}
     node_flags = set(OPTION.findall(binary.output("up", "--help")))
 

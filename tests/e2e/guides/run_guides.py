@@ -274,7 +274,8 @@ def run_steps(binary: Path, page: Path, steps: list[Step]) -> tuple[str | None, 
 @functools.cache
 def usage(binary: Path, path: tuple[str, ...]) -> tuple[set[str], dict[str, bool]]:
     """Returns a command's subcommands, and its long flags with whether each takes a value."""
-    text = subprocess.run([binary, *path, "--help"], capture_output=True, text=True, check=False).stdout
+    arguments = (*path, "--help") if path else ("help", "all")
+    text = subprocess.run([binary, *arguments], capture_output=True, text=True, check=False).stdout
     options = re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)( <)?", text, re.MULTILINE)
     options += [(alias, "") for alias in re.findall(r"\[alias:\s+(--[\w-]+)\]", text)]
     has_subcommands = (

@@ -1,7 +1,10 @@
 //! Argument parsing, and the parts of `--help` that clap does not generate: the grouping of the
 //! top-level commands, and the examples.
 //!
-//! To add a command, put it in [`GROUPS`] if it is a top-level one, and give it a section in
+//! `quorate --help` lists what someone who deploys a stack needs, and `quorate help all` everything. No
+//! command is hidden in clap's sense, so completion and suggestions know them all.
+//!
+//! To add a command, put it in [`OTHER_GROUPS`] if it is a top-level one, and give it a section in
 //! `help/examples.txt`. The tests check both.
 
 use std::ffi::OsString;
@@ -11,12 +14,20 @@ use clap::{Command, FromArgMatches};
 
 use super::args::Cli;
 
-/// The top-level commands, by heading. A name without a command is skipped.
-const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["setup", "deploy", "status", "console", "dev"]),
-    ("Applications", &["app", "env", "secret", "node", "zone", "service", "event", "rollout"]),
-    ("Servers and nodes", &["server", "context", "up", "init", "config"]),
-    ("Diagnosis", &["doctor", "scrub", "peers", "id", "audit"]),
+/// A heading, and the top-level commands under it.
+type Group = (&'static str, &'static [&'static str]);
+
+/// The commands that `quorate --help` lists.
+const COMMON_GROUPS: &[Group] = &[
+    ("Getting started", &["setup", "deploy", "status", "console"]),
+    ("Applications", &["env", "app"]),
+    ("Servers", &["server", "node", "context", "backup", "doctor", "audit"]),
+];
+
+/// The commands that `quorate help all` adds.
+const OTHER_GROUPS: &[Group] = &[
+    ("Running nodes yourself", &["dev", "up", "init", "config", "scrub", "peers", "id"]),
+    ("More for applications", &["secret", "zone", "service", "event", "rollout"]),
     (
         "Mesh membership and access",
         &["invite", "join", "join-token", "remove", "name", "key", "token"],
@@ -25,16 +36,26 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Keys and values (eventually consistent)",
         &["put", "get", "delete", "list", "watch", "counter", "set", "batch", "history", "heads"],
     ),
-    (
-        "Stores and backups",
-        &["store", "sync", "import", "export", "mount", "backup", "proof", "mirror", "gc"],
-    ),
+    ("Stores", &["store", "sync", "import", "export", "mount", "proof", "mirror", "gc"]),
     (
         "Consensus (strongly consistent)",
         &["cluster", "etcd", "reg", "lock", "leader", "wait-leader", "stepdown"],
     ),
     ("Tools", &["demo", "shell", "completions", "debug", "sim"]),
 ];
+
+/// What follows the common commands.
+const COMMON_NOTES: &str = "\
+Run `quorate help COMMAND` for a command's arguments and examples.
+Run `quorate help all` for the other commands: a node on this machine (`up`),
+keys and values, locks, etcd, and more.";
+
+/// Which top-level commands the help lists.
+#[derive(Clone, Copy)]
+enum Listing {
+    Common,
+    All,
+}
 
 /// Commands that people know from other tools, and what to use instead.
 const GUESSES: &[(&[&str], &str)] = &[
@@ -79,7 +100,12 @@ const WIDTH: usize = 80;
 /// a second time, so ordinary commands do not pay for them.
 pub(super) fn parse(build: impl Fn() -> Command, args: &[OsString]) -> Result<Cli, clap::Error> {
     let matches = match build().try_get_matches_from(args) {
-        Err(error) if shows_help(&error) => documented(build()).try_get_matches_from(args)?,
+        Err(error) if shows_help(&error) => {
+            documented(build(), Listing::Common).try_get_matches_from(args)?
+        }
+        Err(error) if asks_for_all(&error, args) => {
+            documented(build(), Listing::All).try_get_matches_from(["quorate", "help"])?
+        }
         result => result?,
     };
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut build()))
@@ -100,10 +126,21 @@ fn shows_help(error: &clap::Error) -> bool {
     )
 }
 
+/// Returns whether the command line is `help all`, in which clap takes `all` for an unknown command.
+fn asks_for_all(error: &clap::Error, args: &[OsString]) -> bool {
+    error.kind() == ErrorKind::InvalidSubcommand
+        && matches!(args, [.., help, all] if help == "help" && all == "all")
+}
+
 /// Adds the grouped command list and all examples to the top-level command.
-fn documented(root: Command) -> Command {
+fn documented(root: Command, listing: Listing) -> Command {
+    let (root, groups) = match listing {
+        Listing::Common => (root.after_help(COMMON_NOTES), COMMON_GROUPS.to_vec()),
+        Listing::All => (root, [COMMON_GROUPS, OTHER_GROUPS].concat()),
+    };
+
     let header = *root.get_styles().get_header();
-    let commands = command_list(&root);
+    let commands = command_list(&root, &groups);
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\
          {header}Commands:{header:#}\n{commands}\n\
@@ -117,28 +154,22 @@ fn documented(root: Command) -> Command {
 /// Scripts such as `packaging/make.py` read the list up to the first empty line, and take each word
 /// that is indented by two spaces for a command. So headings are indented by one space, and the
 /// line between two groups contains a space.
-fn command_list(root: &Command) -> String {
+fn command_list(root: &Command, groups: &[Group]) -> String {
     let literal = *root.get_styles().get_literal();
     let header = *root.get_styles().get_header();
-    let width = visible(root).map(|command| command.get_name().len()).max().unwrap_or(0);
-    let mut groups: Vec<String> = Vec::new();
-    for (heading, names) in GROUPS {
+    let width = groups.iter().flat_map(|(_, names)| *names).map(|it| it.len()).max().unwrap_or(0);
+    let mut paragraphs: Vec<String> = Vec::new();
+    for (heading, names) in groups {
         let mut text = format!(" {header}{heading}{header:#}\n");
         for name in *names {
-            let Some(command) = visible(root).find(|command| command.get_name() == *name) else {
-                continue;
-            };
+            let command = root.find_subcommand(name).expect("a group names only commands");
             let about = command.get_about().map_or_default(ToString::to_string);
             let about = wrap(&about, width + 4);
             text.push_str(&format!("  {literal}{name:<width$}{literal:#}  {about}\n"));
         }
-        groups.push(text);
+        paragraphs.push(text);
     }
-    groups.join(" \n")
-}
-
-fn visible(parent: &Command) -> impl Iterator<Item = &Command> {
-    parent.get_subcommands().filter(|command| !command.is_hide_set())
+    paragraphs.join(" \n")
 }
 
 /// Wraps `text`, which starts at column `indent`, to [`WIDTH`], indenting the continuation lines.
@@ -188,6 +219,10 @@ mod tests {
     use super::*;
     use crate::cli::quoting::split;
 
+    fn visible(parent: &Command) -> impl Iterator<Item = &Command> {
+        parent.get_subcommands().filter(|command| !command.is_hide_set())
+    }
+
     /// Returns `command` and all visible commands below it, with their paths.
     fn tree<'a>(command: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
         let mut all = vec![(path.to_owned(), command)];
@@ -224,7 +259,7 @@ mod tests {
 
     #[test]
     fn every_command_has_examples_and_every_section_has_a_command() {
-        let root = documented(Cli::command());
+        let root = documented(Cli::command(), Listing::All);
         let commands = tree(&root, "");
         for (path, command) in &commands {
             let count = sections().filter(|(section, _)| *section == path.as_str()).count();
@@ -259,20 +294,35 @@ mod tests {
     #[test]
     fn every_top_level_command_is_in_exactly_one_group() {
         let root = Cli::command();
-        let text = help("--help");
+        let text = help("help all");
         let (_, list) = text.split_once("\nCommands:\n").unwrap();
         let (list, _) = list.split_once("\n\n").unwrap();
         for command in visible(&root) {
             let name = command.get_name();
             let count = list.matches(&format!("\n  {name} ")).count();
-            assert_eq!(count, 1, "`{name}` must be in exactly one of GROUPS");
+            assert_eq!(count, 1, "`{name}` must be in exactly one group");
         }
         assert!(list.lines().all(|line| line.chars().count() <= WIDTH), "{list}");
     }
 
     #[test]
+    fn the_first_help_has_few_commands_and_leads_to_the_others() {
+        for args in ["", "help", "-h", "--help"] {
+            let text = help(args);
+            let (_, list) = text.split_once("\nCommands:\n").unwrap();
+            let (list, _) = list.split_once("\n\n").unwrap();
+            let entries = list.lines().filter_map(|line| line.strip_prefix("  "));
+            assert!(entries.filter(|entry| !entry.starts_with(' ')).count() <= 16, "{list}");
+            assert!(list.contains("\n  deploy ") && text.contains("`quorate help all`"), "{text}");
+        }
+        assert!(help("help put").contains("Usage: quorate put"));
+        assert!(help("delete help all").starts_with("error: "));
+        assert!(help("--json help all").contains("\nExit codes"));
+    }
+
+    #[test]
     fn tables_and_examples_are_narrow_enough_not_to_wrap() {
-        let root = documented(Cli::command());
+        let root = documented(Cli::command(), Listing::All);
         for (path, command) in tree(&root, "") {
             let text = command.get_after_help().map_or_default(ToString::to_string);
             for line in text.lines().filter(|line| line.starts_with(' ')) {
