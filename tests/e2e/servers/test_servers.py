@@ -133,6 +133,7 @@ class FromALaptop(ServersCase):
         self.assertIn("nothing survives its loss", self.quorate("setup", "ada@s1"))
         self.quorate("deploy", "--host", HOST, cwd=project)
         servers.must("quorate", "app", "exec", "site", "--", "sh", "-c", "cat >/data/note && sync", text="first")
+        self.assertIn("first", self.quorate("exec", "--", "cat", "/data/note", cwd=project))
         (project / "large").write_bytes(large[:1000] + b"one more line\n" + large[1000:])
         before = servers.lan.bytes_over_cable(CLIENT)
         self.quorate("deploy", cwd=project)

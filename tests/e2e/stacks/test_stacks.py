@@ -227,7 +227,12 @@ class Stacks(unittest.TestCase):
         self.assertEqual(self.read("/uploads/released"), "rows of shop")
         self.assertEqual(request(other, "GET", "/rows", None, {}, 15432), (200, b"rows of shop\n"))
         self.assertEqual(request(other, "GET", "/db/rows", None, {}), (200, b"rows of shop\n"))
-        self.assertIn("web | web 2", site.must(other, "app", "logs", "shop"))
+        self.assertIn("web | web 2", site.must(other, "logs", cwd=site.lan.home / "shop"))
+        namesake = site.lan.home / "another" / "shop"
+        namesake.mkdir(parents=True)
+        (namesake / "compose.yaml").write_text(text)
+        refusal = site.attempt(other, "restore", "--before-deploy", "--yes", cwd=namesake).stderr
+        self.assertIn("no application was deployed from this directory", refusal)
         self.assertEqual(site.attempt(other, "app", "logs", "shop", "--service", "web").stdout, "web 1\nweb 2\n")
         self.assertIn("`db`, `init`, `web`, `worker`", site.attempt(1, "app", "logs", "shop", "--service", "x").stderr)
         done = site.attempt(

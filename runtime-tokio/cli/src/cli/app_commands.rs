@@ -10,14 +10,14 @@ use quorate_core::apps::words::{Label, Name};
 
 use super::app::volume::{VolumeCommand, absolute};
 use super::app::{
-    APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, parse_point_in_time,
-    print, wrap_request,
+    APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, print, wrap_request,
 };
 use super::ask::{ask, success};
+use super::everyday::{self, EverydayCommand};
 use super::output::{Output, Show};
 use super::stops::{self, Force, Wait};
 use super::text::{column, short, utc};
-use super::{backup, deploy, health};
+use super::{backup, deploy, health, transfers};
 use quorate_control::protocol::Failure;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange, OwnerDoc};
 use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
@@ -78,35 +78,8 @@ pub(super) enum AppCommand {
         #[arg(allow_hyphen_values = true)]
         key: String,
     },
-    /// Print an application's output, from this node if it runs here, otherwise from the node where
-    /// it runs
-    Logs {
-        /// The application's name
-        name: Name,
-        /// Read the output on this node: an id, id prefix or name
-        #[arg(long, value_name = "NODE-ID")]
-        on: Option<String>,
-        /// Prefix each line with its timestamp (the default at a terminal)
-        #[arg(long)]
-        times: bool,
-        /// Number of most recent lines to print
-        #[arg(long, value_name = "N", default_value_t = 200)]
-        lines: u64,
-        /// Keep printing new output, even after the application moves to another node
-        #[arg(long, short)]
-        follow: bool,
-        /// Print the output of this job, or of `release`, instead of the program's
-        #[arg(long, value_name = "JOB", conflicts_with = "follow")]
-        job: Option<Name>,
-        /// Only this service of a Compose stack
-        #[arg(long, value_name = "NAME", conflicts_with = "job")]
-        service: Option<String>,
-        /// Print the access log: the requests through every ingress, or with --on through one
-        #[arg(long, conflicts_with_all = ["job", "service"])]
-        access: bool,
-    },
-    /// Run a command or a shell beside the program, with its user, environment and replication
-    Exec(exec::Exec),
+    #[command(flatten)]
+    Everyday(EverydayCommand),
     /// Verify a stopped application's databases, run a migration on them, and undo it if it fails
     Migrate(exec::Migrate),
     /// Move an application to another node (a planned switchover), once all its data is replicated
@@ -121,16 +94,6 @@ pub(super) enum AppCommand {
         /// Also wait until it is ready there, and fail if it is not
         #[arg(long = "wait", conflicts_with = "no_wait")]
         until_ready: bool,
-    },
-    /// Return to the last other version that was ready; the application's data is unchanged
-    Rollback {
-        /// The application's name
-        name: Name,
-        /// Return to the version of this deploy instead, from `quorate app history`
-        number: Option<u64>,
-        /// Wait until that version is ready, and fail if it is not
-        #[arg(long)]
-        wait: bool,
     },
     /// Order new certificates with new keys now, as after a theft; renewal is otherwise automatic
     Renew(AppName),
@@ -170,28 +133,6 @@ pub(super) enum AppCommand {
         /// Accept the data of a restored backup, although it may be outdated
         #[arg(long)]
         force: bool,
-    },
-    /// Restore an application's volumes or SQLite database to a point in time or from a file. A time works on
-    /// any node, and a file on the primary; the replicas follow
-    #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from", "before_release"]))]
-    Restore {
-        /// The application's name
-        name: Name,
-        /// The point in time: "2026-12-21 14:30" or "14:30:05" (UTC), or an age such as 10m
-        #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
-        at: Option<u64>,
-        /// Restore to the moment before the latest release command, or before a stack's latest deploy
-        #[arg(long, visible_alias = "before-deploy")]
-        before_release: bool,
-        /// Restore from this SQLite file, or this snapshot or image of volumes, on the local machine
-        #[arg(long, value_name = "FILE")]
-        from: Option<PathBuf>,
-        /// The database that the file replaces, if the application has several
-        #[arg(long, value_name = "NAME")]
-        database: Option<Name>,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
     },
     /// Write a Compose stack and its data to a directory on this node, for plain Compose
     Export {
@@ -274,7 +215,6 @@ pub(super) async fn run(
     match command {
         AppCommand::Status { .. } => out.set_strict(),
         AppCommand::Check { .. } => out.check_failover(),
-        AppCommand::Logs { times: true, .. } => out.show_times(),
         _ => {}
     }
     let request = match command {
@@ -285,7 +225,7 @@ pub(super) async fn run(
         }
         AppCommand::History(AppName { name }) => AppAsk::History { name },
         AppCommand::Migrate(it) => return exec::migrate(data, it).await,
-        AppCommand::Exec(exec) => return exec::run(data, exec).await,
+        AppCommand::Everyday(it) => return Box::pin(everyday::run(data, it, out)).await,
         AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),
         AppCommand::Volume(command) => command.request()?,
         AppCommand::List => AppAsk::Status { name: None },
@@ -301,18 +241,6 @@ pub(super) async fn run(
         }
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
         AppCommand::Traffic(AppName { name }) => AppAsk::Traffic { name },
-        AppCommand::Logs { name, lines, on, follow, access: true, .. } => {
-            AppAsk::AccessLog { name, lines, node: on, follow }
-        }
-        AppCommand::Logs { name, lines, on, job: Some(job), .. } => {
-            AppAsk::JobLogs { name, job, lines, node: on }
-        }
-        AppCommand::Logs { name, lines, on, follow, service: Some(service), .. } => {
-            AppAsk::Service { name, service, ask: ServiceAsk::Logs { lines, node: on, follow } }
-        }
-        AppCommand::Logs { name, lines, on, follow, .. } => {
-            AppAsk::Logs { name, lines, node: on, follow }
-        }
         AppCommand::Move { name, node, wait, until_ready } => {
             let request = AppAsk::Move { name: name.clone(), node: node.clone() };
             stops::request(data, (name.clone(), request), wait, out).await?;
@@ -322,13 +250,6 @@ pub(super) async fn run(
             AppAsk::AwaitReady { name, node: Some(node) }
         }
         AppCommand::Renew(AppName { name }) => AppAsk::Renew { name },
-        AppCommand::Rollback { name, number, wait } => {
-            let request = match number {
-                Some(number) => AppAsk::RollbackTo { name: name.clone(), number },
-                None => AppAsk::Rollback { name: name.clone() },
-            };
-            return deploy::change(data, (&name, request), wait, out).await.map(success);
-        }
         AppCommand::Rebalance { dry_run } => {
             let request = AppAsk::Rebalance { dry_run };
             return stops::accompany(data, (None, None), request, Force::default(), out)
@@ -361,18 +282,8 @@ pub(super) async fn run(
                 .await
                 .map(success);
         }
-        AppCommand::Restore { name, at, from, database, yes, before_release } => {
-            let at =
-                if before_release { Some(deploy::release_time(data, &name).await?) } else { at };
-            let from = from.map(absolute).transpose()?;
-            AppAsk::Restore { name, database, at_ms: at, from, yes }
-        }
     };
-    match super::remote::link::current() {
-        Some(link) => Box::pin(super::transfers::ask_app(link, data, request, out)).await,
-        None => ask(data, wrap_request(request), out).await,
-    }
-    .map(success)
+    transfers::ask_app(data, request, out).await.map(success)
 }
 
 pub(super) async fn node(

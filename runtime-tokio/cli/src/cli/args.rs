@@ -22,6 +22,7 @@ use super::cluster::args::{ClusterCommand, Leader, Lock, RegCommand, StepDown, W
 use super::debug::DebugCommand;
 use super::dev::Dev;
 use super::events::EventCommand;
+use super::everyday::{self, EverydayCommand};
 use super::global::Global;
 use super::import::Import;
 use super::input::blob;
@@ -300,6 +301,8 @@ pub(super) enum Command {
     Reg(RegCommand),
     /// Deploy a new version of an application, and return to the last working one if it fails
     Deploy(super::deploy::Deploy),
+    #[command(flatten)]
+    Everyday(EverydayCommand),
     /// Run applications with health checks and automatic failover
     #[command(subcommand)]
     App(AppCommand),
@@ -465,6 +468,7 @@ pub(super) async fn run(
         Command::Env(it) => {
             return Box::pin(super::deploy::env::run(data, it, out)).await.map(success);
         }
+        Command::Everyday(it) => return Box::pin(everyday::run(data, it, out)).await,
         Command::App(it) => return app_commands::run(data, it, out).await,
         Command::Up(up) => return up::run(data, up, out).await.map(success),
         Command::Init(file) => {

@@ -20,7 +20,7 @@ type Group = (&'static str, &'static [&'static str]);
 /// The commands that `quorate --help` lists.
 const COMMON_GROUPS: &[Group] = &[
     ("Getting started", &["setup", "deploy", "status", "console"]),
-    ("Applications", &["env", "app"]),
+    ("Applications", &["logs", "exec", "rollback", "restore", "env", "app"]),
     ("Servers", &["server", "node", "context", "backup", "doctor", "audit"]),
 ];
 
@@ -59,17 +59,14 @@ enum Listing {
 
 /// Commands that people know from other tools, and what to use instead.
 const GUESSES: &[(&[&str], &str)] = &[
-    (
-        &["logs", "log"],
-        "`quorate app logs APP` shows an application's output. A node logs to stderr",
-    ),
+    (&["log"], "`quorate logs` shows an application's output. A node logs to stderr"),
     (&["run", "apply"], "`quorate app init` writes a definition, and `quorate deploy` runs it"),
     (
         &["kv"],
         "`quorate reg` has the strongly consistent keys, and `quorate put` and `get` those of a store",
     ),
     (
-        &["snapshot", "restore"],
+        &["snapshot"],
         "`quorate backup` saves and restores everything, and `quorate app snapshot` one application",
     ),
     (

@@ -31,6 +31,7 @@ mod dev;
 mod discovery;
 mod etcd;
 mod events;
+mod everyday;
 mod export;
 mod global;
 mod health;

@@ -1,9 +1,10 @@
 //! Checks that every command that talks to a node has an HTTP operation. A command stands for its
 //! subcommands.
 
-use clap::{Command, CommandFactory};
+use clap::{Command, CommandFactory, Subcommand};
 
 use super::args::Cli;
+use super::everyday::EverydayCommand;
 
 /// The commands that start a node or a mount, or work on files, keys and backup locations without one.
 const LOCAL: &str = "up, etcd, mirror serve, dev, demo, init, config, shell, sim, setup, server, context, console, completions, app init, app import, mount, \
@@ -16,6 +17,8 @@ const SOCKET_ONLY: [&str; 3] = ["mirror backup", "token owner", "env"];
 
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {
+        let is_short_form = path.is_empty() && EverydayCommand::has_subcommand(command.get_name());
+        let path = if is_short_form { "app " } else { path };
         let path = format!("{path}{}", command.get_name());
         let mut known = quorate_http::commands().chain(LOCAL.split(", ")).chain(SOCKET_ONLY);
         match known.any(|it| it == path) {

@@ -9,6 +9,7 @@ mod files;
 mod history;
 mod partition_data;
 mod settings;
+mod short_forms;
 mod supervision;
 mod updates;
 

@@ -385,9 +385,12 @@ fn bash_completes_commands_and_flags() {
     std::fs::write(&script, TestNode::new().run(&["completions", "bash"]).ok()).unwrap();
     let complete = r#". "$0"; COMP_WORDS=(quorate "$@"); COMP_CWORD=$#
         _quorate quorate "${COMP_WORDS[$#]}" "${COMP_WORDS[$# - 1]}"; printf %s "${COMPREPLY[*]}""#;
-    for (typed, expected) in
-        [("coun", "counter"), ("dev n2 app appl", "apply"), ("etcd --data-d", "--data-dir")]
-    {
+    for (typed, expected) in [
+        ("coun", "counter"),
+        ("logs --fol", "--follow"),
+        ("dev n2 app appl", "apply"),
+        ("etcd --data-d", "--data-dir"),
+    ] {
         let mut bash = std::process::Command::new("bash");
         bash.args(["-c", complete]).arg(script.path()).args(typed.split(' '));
         assert_eq!(String::from_utf8(bash.output().unwrap().stdout).unwrap(), expected);

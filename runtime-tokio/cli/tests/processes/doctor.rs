@@ -123,7 +123,8 @@ fn a_guessed_command_works_or_names_the_right_one() {
     let node = TestNode::new();
     let version = heeding(env!("CARGO_BIN_EXE_quorate")).arg("version").output().unwrap();
     assert!(version.stdout.starts_with(b"quorate 0."), "{version:?}");
-    for (guess, advice) in [("logs", "app logs"), ("kv", "quorate reg"), ("snapshot", "backup")] {
+    for (guess, advice) in [("log", "quorate logs"), ("kv", "quorate reg"), ("snapshot", "backup")]
+    {
         let done = node.run(&[guess]);
         assert!(done.code == 2 && done.err.contains(advice), "{done:?}");
     }

@@ -8,6 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_apps::stack::{DIRECTORIES, Stack};
+
 /// A project's directory.
 #[derive(Clone, Debug)]
 pub struct Checkout {
@@ -88,6 +90,15 @@ impl Checkout {
         });
         let ids = [ask(&["rev-list", "--max-parents=0", "HEAD"]), origin].into_iter().flatten();
         ids.map(|it| fingerprint(format!("{it}\n{inside}").as_bytes())).collect()
+    }
+
+    /// Returns whether a stack was deployed from this directory, or from another clone of its repository.
+    #[must_use]
+    pub fn has_deployed(&self, stack: &Stack) -> bool {
+        stack.options.get(DIRECTORIES).is_some_and(|known| {
+            known.contains(&self.path_id())
+                || self.repository_ids().iter().any(|it| known.contains(it))
+        })
     }
 
     /// Returns the absolute form of a path as a Compose file would give it.

@@ -1,4 +1,4 @@
-//! `quorate app exec` and `app migrate`.
+//! `quorate exec` and `app migrate`.
 
 mod terminal;
 
@@ -24,8 +24,8 @@ use terminal::RawTerminal;
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct Exec {
-    /// The application's name
-    name: Name,
+    /// The application's name [default: the one deployed from this directory]
+    pub(in crate::cli) name: Option<Name>,
     /// Use the instance on this node: an id, id prefix or name
     #[arg(long, value_name = "NODE-ID")]
     on: Option<String>,
@@ -64,9 +64,10 @@ pub(in crate::cli) async fn migrate(
 }
 
 /// Returns the command's own exit code.
-pub(in crate::cli) async fn run(data: &Path, exec: Exec) -> Result<ExitCode, Failure> {
+pub(in crate::cli) async fn run(data: &Path, name: Name, exec: Exec) -> Result<ExitCode, Failure> {
     if !exec.no_terminal && terminal::is_present() {
-        let Exec { name, on: node, service, command: run, .. } = exec.clone();
+        let Exec { on: node, service, command: run, .. } = exec.clone();
+        let name = name.clone();
         match execute(data, AppAsk::ExecInTerminal { name, run, node, service }).await {
             Err(failure) if failure.detail.contains_key(OUTDATED) => {
                 note("note: the command has no terminal, because the node has an older version");
@@ -74,7 +75,7 @@ pub(in crate::cli) async fn run(data: &Path, exec: Exec) -> Result<ExitCode, Fai
             result => return result,
         }
     }
-    let Exec { name, on: node, service, command: run, .. } = exec;
+    let Exec { on: node, service, command: run, .. } = exec;
     let request = match service {
         Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
         None => AppAsk::Exec { name, run, node },

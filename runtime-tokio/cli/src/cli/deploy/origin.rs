@@ -28,11 +28,7 @@ pub(super) fn default_file(prefers_project: bool) -> Result<PathBuf, Failure> {
     if Path::new(DEFAULT_FILE).exists() {
         return Ok(DEFAULT_FILE.into());
     }
-    let entries = std::fs::read_dir(".")
-        .map_err(|error| Failure::usage(format!("cannot list the working directory: {error}")))?;
-    let paths = entries.flatten().map(|entry| PathBuf::from(entry.file_name()));
-    let mut found: Vec<PathBuf> = paths.filter(|path| looks_like_definition(path)).collect();
-    found.sort();
+    let found = definitions()?;
     let names: Vec<String> = found.iter().map(|path| path.display().to_string()).collect();
     match &found[..] {
         [path] => Ok(path.clone()),
@@ -45,6 +41,16 @@ pub(super) fn default_file(prefers_project: bool) -> Result<PathBuf, Failure> {
             names.join(", ")
         ))),
     }
+}
+
+/// Returns the definitions in the working directory, in the order of their names.
+pub(super) fn definitions() -> Result<Vec<PathBuf>, Failure> {
+    let entries = std::fs::read_dir(".")
+        .map_err(|error| Failure::usage(format!("cannot list the working directory: {error}")))?;
+    let paths = entries.flatten().map(|entry| PathBuf::from(entry.file_name()));
+    let mut found: Vec<PathBuf> = paths.filter(|path| looks_like_definition(path)).collect();
+    found.sort();
+    Ok(found)
 }
 
 /// A definition with a mistake counts too, so that its mistake is reported.

@@ -1,4 +1,4 @@
-//! Sends a request about an application through a [link](super::remote), with its [`files`].
+//! Sends a request about an application, with its [`files`] if it goes through a [link](super::remote).
 
 pub(super) mod files;
 
@@ -11,20 +11,22 @@ use quorate_control::protocol::{Code, Failure};
 use tokio::time::sleep;
 
 use self::files::ask_with_files;
-use super::remote::link::Link;
+use super::app_requests::wrap_request;
+use super::ask::ask;
+use super::remote::link;
 use crate::cli::output::{Output, note};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A log that is being followed continues on another server if this one fails.
 pub(in crate::cli) async fn ask_app(
-    link: &Link,
     data: &Path,
     mut request: AppAsk,
     out: &mut Output,
 ) -> Result<(), Failure> {
+    let Some(link) = link::current() else { return ask(data, wrap_request(request), out).await };
     loop {
-        let result = ask_with_files(link, data, request.clone(), out).await;
+        let result = Box::pin(ask_with_files(link, data, request.clone(), out)).await;
         let (AppAsk::Logs { follow: true, lines, .. }
         | AppAsk::Service { ask: ServiceAsk::Logs { follow: true, lines, .. }, .. }) = &mut request
         else {

@@ -31,9 +31,7 @@ pub(super) fn check(
 ) -> Result<(), Failure> {
     let name = &next.name;
     let Some(stack) = &earlier.stack else { return Ok(()) };
-    let known = stack.options.get(DIRECTORIES).cloned().unwrap_or_default();
-    let is_known = known.contains(&checkout.path_id())
-        || checkout.repository_ids().iter().any(|it| known.contains(it));
+    let is_known = checkout.has_deployed(stack);
     let is_same = match earlier.http.as_ref().zip(next.http.as_ref()).filter(|_| names_host) {
         // Several projects can share a host name, each under its own path.
         Some((old, new)) => {

@@ -1,0 +1,48 @@
+//! The commands that work at the top level, and take the application from the working directory.
+
+use super::commands::alone;
+use super::*;
+use crate::process::Done;
+
+/// Runs a command in the directory that has the definition of `shop`.
+fn run_beside(shop: &Shop, node: &TestNode, args: &[&str]) -> Done {
+    Done::of(&quorate(&node.data, args).current_dir(shop.home.path()).output().unwrap())
+}
+
+#[tokio::test]
+async fn everyday_commands_take_the_application_from_the_directory() {
+    let (node, shop) = (alone(), Shop::new());
+    let run = |args: &[&str]| run_beside(&shop, &node, args);
+    for version in ["one", "two", "three"] {
+        shop.file(&format!("echo version {version}; exec sleep 1000"), "");
+        run(&["deploy"]).ok();
+    }
+
+    node.until_shop("it has printed", |_| run(&["logs"]).out.contains("version three")).await;
+    assert_eq!(run(&["logs"]).ok(), node.run(&["app", "logs", "shop"]).ok());
+    let done = run(&["exec", "--", "sh", "-c", "echo $QUORATE_APP; exit 7"]);
+    assert_eq!((done.code, &done.out[..]), (7, "shop\n"));
+    let restored = run(&["restore", "--at", "1s"]).err;
+    assert_eq!(restored, node.run(&["app", "restore", "shop", "--at", "1s"]).err);
+
+    run(&["rollback", "--wait"]).ok();
+    assert!(node.run(&["app", "show", "shop"]).ok().contains("version two"));
+    run(&["rollback", "1", "--wait"]).ok();
+    assert!(node.run(&["app", "show", "shop"]).ok().contains("version one"));
+}
+
+#[test]
+fn a_directory_with_no_application_or_with_several_needs_the_name() {
+    let (node, shop) = (alone(), Shop::new());
+    let run = |args: &[&str]| run_beside(&shop, &node, args);
+    let staging = fs::read_to_string(shop.file("exec sleep 1000", "")).unwrap();
+    assert!(run(&["logs"]).refused(2).contains("no application was deployed from this directory"));
+
+    let staging = staging.replace("name = \"shop\"", "name = \"staging\"");
+    fs::write(shop.home.path().join("staging.toml"), staging).unwrap();
+    run(&["deploy", "shop.toml"]).ok();
+    run(&["deploy", "staging.toml"]).ok();
+    let refusal = run(&["restore", "--at", "1s", "--yes"]).refused(2);
+    assert!(refusal.contains("(shop, staging)"), "{refusal}");
+    run(&["logs", "staging"]).ok();
+}
