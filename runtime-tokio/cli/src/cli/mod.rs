@@ -43,6 +43,7 @@ mod join_token;
 mod key;
 mod log;
 mod mirror;
+mod misdirected;
 mod mount;
 mod output;
 mod own_files;
@@ -91,6 +92,7 @@ use quorate_runtime_tokio::node::stores::{self, FIRST};
 use args::{Cli, Command, usage};
 use global::Global;
 use mirror::MirrorCommand;
+use misdirected::Suspect;
 use output::{Output, note, print_failure};
 
 use quorate_control::protocol::{Code, Failure};
@@ -277,7 +279,12 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         command => {
             let data = target_dir(&global, &command).await?;
             let mut output = output_for(&global, &command);
-            args::run(&data, &global, command, &mut output).await
+            let suspect = Suspect::of(&command).filter(|_| !global.json);
+            let result = args::run(&data, &global, command, &mut output).await;
+            match suspect {
+                Some(suspect) => Box::pin(suspect.advise(&data, result)).await,
+                None => result,
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The commands that work at the top level, and take the application from the working directory.
+//! Applications and the top-level commands: those that take one from the working directory, and those for keys.
 
 use super::commands::alone;
 use super::*;
@@ -45,4 +45,32 @@ fn a_directory_with_no_application_or_with_several_needs_the_name() {
     let refusal = run(&["restore", "--at", "1s", "--yes"]).refused(2);
     assert!(refusal.contains("(shop, staging)"), "{refusal}");
     run(&["logs", "staging"]).ok();
+}
+
+#[tokio::test]
+async fn a_command_for_keys_points_to_the_one_for_the_application() {
+    let (node, shop) = (alone(), Shop::new());
+    node.run(&["deploy", &shop.file("exec sleep 1000", "")]).ok();
+    // These are for the main store under any condition.
+    let run = |command: &str, word: &str| node.run(&["--store", "main", command, word]);
+    for (command, code, counterpart) in [
+        ("get", 3, "show"),
+        ("history", 3, "history"),
+        ("delete", 3, "remove"),
+        ("remove", 3, "remove"),
+        ("list", 0, "status"),
+        ("export", 0, "export"),
+    ] {
+        let advice = format!("use `quorate app {counterpart} shop`");
+        let advises = |done: Done| done.code == code && done.err.contains(&advice);
+        node.until_shop(&advice, |_| advises(run(command, "shop"))).await;
+    }
+    assert!(run("get", "other").refused(3).contains("not found"));
+
+    node.run(&["--store", "main", "put", "shop", "open"]).ok();
+    for command in ["get", "list", "delete"] {
+        let done = run(command, "shop");
+        assert!(done.code == 0 && done.err.is_empty(), "{done:?}");
+    }
+    assert_eq!(node.shop()["state"], "ready");
 }

@@ -1,0 +1,100 @@
+//! Points from a command for keys or nodes to the one for applications, if it was given an application's name.
+//!
+//! A key may have the name of an application, so the command always runs first, and keeps its exit code.
+
+use std::ffi::OsStr;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use quorate_control::protocol::cluster::{Answer, Ask, ReadDoc};
+use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
+use quorate_control::session::Session;
+use quorate_core::apps::record::APPS;
+use quorate_core::apps::words::Name;
+use tokio::time::timeout;
+
+use super::args::Command;
+use super::output::note;
+
+/// Timeout for reading the node's own copy of the registry, in milliseconds.
+const READ_TIMEOUT_MS: u64 = 200;
+/// The longest delay that the advice is worth, including a connection over SSH.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A command whose argument may be the name of an application.
+pub(super) struct Suspect {
+    name: Name,
+    /// What the command is for.
+    subject: &'static str,
+    /// The subcommand of `app` that does the same for an application.
+    counterpart: &'static str,
+    /// Whether the argument is a prefix, for which the command succeeds even if no key has it.
+    is_prefix: bool,
+}
+
+impl Suspect {
+    pub(super) fn of(command: &Command) -> Option<Suspect> {
+        let (word, subject, counterpart, is_prefix) = match command {
+            Command::Get { key, .. } => (key.as_os_str(), "keys", "show", false),
+            Command::Heads { key } => (key.as_os_str(), "keys", "status", false),
+            Command::History { key, .. } => (key.as_os_str(), "keys", "history", false),
+            Command::Delete { key } => (key.as_os_str(), "keys", "remove", false),
+            Command::List { prefix, .. } => (prefix.as_deref()?, "keys", "status", true),
+            Command::Export { prefix } => (prefix.as_deref()?, "keys", "export", true),
+            Command::Remove { node, .. } => (OsStr::new(node), "nodes", "remove", false),
+            _ => return None,
+        };
+        Some(Suspect { name: word.to_str()?.parse().ok()?, subject, counterpart, is_prefix })
+    }
+
+    /// Adds the advice to the result of the command, if that has found nothing.
+    pub(super) async fn advise(
+        self,
+        data: &Path,
+        mut result: Result<ExitCode, Failure>,
+    ) -> Result<ExitCode, Failure> {
+        let may_have_missed = match &result {
+            Ok(_) => self.is_prefix,
+            Err(failure) => failure.code == Code::NotFound,
+        };
+        if !may_have_missed
+            || !matches!(timeout(LOOKUP_TIMEOUT, self.is_mistake(data)).await, Ok(Ok(true)))
+        {
+            return result;
+        }
+
+        let Suspect { name, subject, counterpart, .. } = self;
+        let advice = format!(
+            "`{name}` is an application, and this command is for {subject}: use `quorate app {counterpart} {name}`"
+        );
+        match &mut result {
+            Ok(_) => note(&advice),
+            Err(failure) => failure.message += &format!(". {advice}"),
+        }
+        result
+    }
+
+    async fn is_mistake(&self, data: &Path) -> Result<bool, Failure> {
+        let mut session = Session::open(data, true).await?;
+        // A local read needs no quorum, which the commands for keys do not need either.
+        let key = Blob(format!("{APPS}{}", self.name).into_bytes());
+        let ask = Box::new(Ask::Get { key, read: ReadDoc::Local });
+        let record =
+            session.last_reply(Request::Cluster { timeout_ms: READ_TIMEOUT_MS, ask }).await?;
+        let is_application = matches!(record, Some(Reply::Cluster(Answer::Item(_))));
+        if !is_application || !self.is_prefix {
+            return Ok(is_application);
+        }
+
+        let first_key = Request::List {
+            prefix: Blob::from(self.name.as_str().as_bytes()),
+            from: None,
+            to: None,
+            limit: Some(1),
+            lines: false,
+            plain: false,
+        };
+        Ok(session.last_reply(first_key).await?.is_none())
+    }
+}
