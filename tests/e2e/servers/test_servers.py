@@ -106,6 +106,7 @@ class FromALaptop(ServersCase):
                 self.settle("gitea", 2)
             servers.power_off(1)
             self.assertIn("gitea", self.quorate("status"))
+            until("status advises a replacement", lambda: "`quorate server replace" in self.quorate("status"))
             self.assertIn("--yes", self.refusal("server", "replace", "s1", "ada@s4"))
             self.quorate("server", "replace", "s1", "ada@s4", "--yes")
             self.settle("gitea", 2)

@@ -12,6 +12,7 @@ use quorate_units::format_size;
 
 use super::output::{Output, Show};
 use super::text::{column, name_of, short};
+use super::wording;
 
 /// Maximum number of nodes, and of applications, in the overview.
 const MAX_ROWS: usize = 12;
@@ -36,7 +37,8 @@ fn abridged(all: &[impl AsRef<str>]) -> String {
 }
 
 fn node_line(node: &NodeHealthDoc, is_me: bool) -> String {
-    let notes = node.restriction.as_deref().into_iter().chain(is_me.then_some("(this node)"));
+    let me = is_me.then(|| wording::message("(this node)"));
+    let notes = node.restriction.as_deref().into_iter().chain(me.as_deref());
     format!(
         "{}  {:<13}{:<9}{:<21} {}",
         column(&node.node),
@@ -55,7 +57,7 @@ fn quorum_line(QuorumDoc { voters, up, leader, .. }: &QuorumDoc) -> String {
     };
     let leader =
         leader.as_ref().map_or("no leader".to_owned(), |it| format!("{} leads", short(it)));
-    format!("{up} of {voters} voters up, {margin}; {leader}")
+    wording::message(&format!("{up} of {voters} voters up, {margin}; {leader}"))
 }
 
 fn app_line(app: &AppHealthDoc, width: usize) -> String {
@@ -79,7 +81,7 @@ impl Show for HealthDoc {
         let current = self.nodes.iter().enumerate();
         let current = current.filter(|(at, node)| *at == 0 || node.state != NodeState::Removed);
         let nodes: Vec<String> = current.map(|(at, node)| node_line(node, at == 0)).collect();
-        section(output, "nodes", &nodes, "quorate --json status")?;
+        section(output, &wording::message("nodes"), &nodes, "quorate --json status")?;
         section(output, "quorum", &Vec::from_iter(self.quorum.as_ref().map(quorum_line)), "")?;
         let width = self.apps.iter().map(|app| app.name.len()).max().unwrap_or(0);
         let apps: Vec<String> = self.apps.iter().map(|app| app_line(app, width)).collect();
@@ -95,10 +97,10 @@ pub(super) fn overview(
 ) -> io::Result<()> {
     health.show(output)?;
     let none = "none by this node: see `quorate backup create`, and the setting `backup`";
-    let own = backup.unwrap_or(none);
+    let own = backup.map_or_else(|| wording::message(none), str::to_owned);
     let lines = match &health.mirror_backup {
         Some(last) => vec![format!("mirrored stores: {last}"), format!("own data: {own}")],
-        None => vec![own.to_owned()],
+        None => vec![own],
     };
     section(output, "backup", &lines, "")?;
     writeln!(output)

@@ -76,6 +76,7 @@ mod token;
 mod traces;
 mod transfers;
 mod up;
+mod wording;
 mod zones;
 
 use std::ffi::OsString;

@@ -14,6 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::terminal::{self, Escaping, printable};
 use super::text::with_names;
+use super::wording;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc};
 use quorate_control::protocol::event::{EventAnswer, EventAsk, EventNews};
@@ -210,7 +211,7 @@ impl Output {
             Reply::App(AppAnswer::App(app)) if self.checks_failover => {
                 if let Some(why) = app.failover_risk() {
                     self.failed += 1;
-                    note(&format!("{}: {why}", app.name));
+                    note(&format!("{}: {}", app.name, wording::message(why)));
                 }
             }
             Reply::App(AppAnswer::App(app)) if self.strict => {
@@ -219,7 +220,8 @@ impl Output {
             Reply::Cluster(Answer::Txn { held, .. }) => self.txn_succeeded = *held,
             _ => {}
         }
-        let written = if self.json { self.as_json(reply) } else { reply.show(self) };
+        let written =
+            if self.json { self.as_json(reply) } else { wording::reply(reply).show(self) };
         let flushed = match self.shows {
             OutputKind::Stream => written.and_then(|()| self.out.flush()),
             _ => written,
@@ -262,7 +264,7 @@ impl Output {
             && self.shown == 0
             && !self.json
         {
-            self.raw(format!("{nothing}\n").as_bytes())?;
+            self.raw(format!("{}\n", wording::message(nothing)).as_bytes())?;
         }
         self.finish()?;
         match self.failed {
@@ -382,7 +384,10 @@ pub(super) fn print_failure(who: &str, failure: &Failure, json: bool) {
         document.insert("exit_code".to_owned(), (*code as u8).into());
         note(&Json::Object(document).to_string());
     } else {
-        note(&format!("{who}{}", with_names(message)));
+        // If no node answers, it matters whether that is due to the node or to its server.
+        let message =
+            if *code == Code::Unreachable { message.clone() } else { wording::message(message) };
+        note(&format!("{who}{}", with_names(&message)));
     }
 }
 

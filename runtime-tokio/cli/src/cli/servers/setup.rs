@@ -207,7 +207,7 @@ impl Setup {
                 ..it
             })?;
             self.save(&joined)?;
-            note(&format!("{}: it is a voter of the cluster", joined.ssh));
+            note(&format!("{}: it has joined the cluster", joined.ssh));
             members.push(joined);
         }
         // The last one has the latest view.

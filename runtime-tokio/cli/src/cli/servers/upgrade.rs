@@ -135,7 +135,7 @@ fn check_quorum(machine: &Machine) -> Result<Json, Failure> {
     let status = machine.quorate(&["--json", "status"])?;
     let quorum = &status["health"]["quorum"];
     if quorum["leader"].is_null() || quorum["up"] != quorum["voters"] {
-        let message = format!("{}: not every voter is up: see `quorate status`", machine.ssh);
+        let message = format!("{}: not every server is up: see `quorate status`", machine.ssh);
         return Err(Failure::refused(message));
     }
     Ok(status)
