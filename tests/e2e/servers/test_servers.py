@@ -144,7 +144,10 @@ class FromALaptop(ServersCase):
 
         self.quorate("setup", "ada@s2", "ada@s3")
         self.settle("site", 2)
-        self.assertIn("each fsync needs 2 replicas", self.quorate("app", "status", "site"))
+        self.assertRegex(self.quorate("app", "status", "site"), "volume data: .*each fsync needs 2 replicas")
+        for index, which in enumerate([("--volume", "data", "--path", "note"), ("--path", "/data/note")]):
+            self.quorate("app", "volume", "export", "site", *which, "--to", f"note-{index}", cwd=project.parent)
+            self.assertEqual((project.parent / f"note-{index}").read_text(), "first")
         self.assertIn("nothing to deploy", self.quorate("deploy", cwd=project))
         self.quorate("backup", "create", "site.backup", cwd=project.parent)
         self.quorate("app", "export", "site", "out", cwd=project.parent)

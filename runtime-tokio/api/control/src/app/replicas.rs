@@ -8,6 +8,7 @@ use quorate_core::apps::record::{App, CopyReport, View};
 use quorate_core::apps::replicas::{Replicas, Split};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::machine::NodeId;
+use quorate_stack::volume_names;
 
 use crate::protocol::app::{CopyDoc, DatabaseDoc};
 
@@ -57,6 +58,7 @@ pub(super) fn database(
             .flat_map(|it| it.definition.files.clone())
             .collect(),
         volumes: volumes.map(|(name, it)| (name.clone(), it.path.clone())).collect(),
+        stack_volumes: image_of.and_then(|it| it.stack.as_ref()).map_or_default(volume_names),
         used_bytes: mounted.and_then(|it| it.used_bytes),
         limit_bytes: mounted.and_then(|it| it.limit_bytes),
         snapshot_ms: reports.values().filter_map(|report| report.snapshot_ms).max(),

@@ -6,6 +6,7 @@ use quorate_app_host::{Export, Import, Source};
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;
+use quorate_stack::locate;
 
 use super::restore::{lock_timeout, restore_point};
 use super::{Apps, missing, node_names};
@@ -13,7 +14,7 @@ use crate::date::utc;
 use crate::protocol::{Code, Failure};
 
 /// Returns the image's name, and the requested volume or else the only one.
-fn select(app: &App, requested: Option<Name>) -> Result<(&Name, Name), Failure> {
+fn select<'a>(app: &'a App, requested: Option<&str>) -> Result<(&'a Name, Name), Failure> {
     let name = &app.definition.name;
     if app.zone.as_ref().is_some_and(|zone| !zone.owns()) {
         return Err(Failure::refused(format!(
@@ -33,12 +34,35 @@ fn select(app: &App, requested: Option<Name>) -> Result<(&Name, Name), Failure> 
             "`{name}` has several volumes: add `--volume` with one of {}",
             listed()
         ))),
-        (Some(volume), _) if all.contains(&&volume) => Ok((image, volume)),
+        (Some(volume), _) if let Some(known) = all.iter().find(|it| it.as_str() == volume) => {
+            Ok((image, (*known).clone()))
+        }
+        (Some(_), _) if app.definition.stack.is_some() => Err(Failure::usage(format!(
+            "the volumes of `{name}` are imported together: omit `--volume`, and give a directory with the layout \
+             that `quorate app volume export {name}` writes"
+        ))),
         (Some(volume), _) => Err(Failure::not_found(format!(
             "`{name}` has no volume `{volume}`; its volumes are: {}. To reach the files of one that was removed, define it again",
             listed()
         ))),
     }
+}
+
+/// Returns the image's name, the volume, and the path in it. A stack's volumes are directories of a single one.
+fn select_files<'a>(
+    app: &'a App,
+    volume: Option<&str>,
+    path: &str,
+) -> Result<(&'a Name, Name, PathBuf), Failure> {
+    let (volume, path) = match &app.definition.stack {
+        Some(stack) => {
+            (None, locate(stack, volume, path).map_err(|why| Failure::usage(why.to_string()))?)
+        }
+        None => (volume, path.to_owned()),
+    };
+    let (image, volume) = select(app, volume)?;
+    let relative = inside(app, &volume, &path)?;
+    Ok((image, volume, relative))
 }
 
 pub(super) fn absolute(path: String) -> Result<PathBuf, Failure> {
@@ -74,7 +98,7 @@ impl Apps<'_> {
     ) -> Result<(), Failure> {
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
-        let (image, volume) = select(app, volume)?;
+        let (image, volume) = select(app, volume.as_ref().map(Name::as_str))?;
         let replica = self.replica(app, image)?;
         if !app.stopped && view.reports(name).any(|(_, report)| report.token.is_some()) {
             return Err(Failure::refused(format!(
@@ -120,7 +144,7 @@ impl Apps<'_> {
     pub(super) async fn export_volume(
         &self,
         name: &Name,
-        volume: Option<Name>,
+        volume: Option<String>,
         to: String,
         path: Option<String>,
         at_ms: Option<u64>,
@@ -134,14 +158,15 @@ impl Apps<'_> {
     pub(super) async fn copy_out(
         &self,
         name: &Name,
-        volume: Option<Name>,
+        volume: Option<String>,
         to: String,
         path: Option<String>,
         at_ms: Option<u64>,
     ) -> Result<Option<u64>, Failure> {
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
-        let (image, volume) = select(app, volume)?;
+        let (image, volume, relative) =
+            select_files(app, volume.as_deref(), path.as_deref().unwrap_or_default())?;
         let replica = self.replica(app, image)?;
         let to = absolute(to)?;
         if to.symlink_metadata().is_ok() {
@@ -160,7 +185,6 @@ impl Apps<'_> {
             // Called for its error, which explains why the history does not cover this time.
             restore_point(name, &replica, &Source::Time(at_ms), &[]).await?;
         }
-        let relative = inside(app, &volume, &path.unwrap_or_default())?;
         let mut export = Export::new(volume, to);
         export.path = relative;
         export.at_ms = at_ms;

@@ -200,8 +200,8 @@ pub enum AppAsk {
     /// Copies files out of a volume, to this machine.
     ExportVolume {
         name: Name,
-        /// Required if the application has several.
-        volume: Option<Name>,
+        /// Required if the application has several. A stack's have their names from its Compose file.
+        volume: Option<String>,
         /// The absolute path of the copy, which must not exist.
         to: String,
         /// A file or directory in the volume. By default it is all of it.
@@ -717,6 +717,9 @@ pub struct DatabaseDoc {
     /// The path of each volume by its name, if this is their image.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Name, String>,
+    /// The volumes and directories of a stack that this image has, by their names in the Compose file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stack_volumes: Vec<String>,
     /// What the volumes hold, in bytes, while they are mounted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,

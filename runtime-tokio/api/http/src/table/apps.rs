@@ -102,8 +102,8 @@ struct VolumeImport {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct VolumeExport {
-    /// Required if the application has several.
-    volume: Option<Name>,
+    /// Required if the application has several. A stack's have their names from its Compose file.
+    volume: Option<String>,
     /// The absolute path of the copy on the node. It must not exist.
     to: String,
     /// A file or directory in the volume. By default it is all of it.

@@ -174,13 +174,16 @@ fn describe_database(database: &DatabaseDoc) -> String {
     let DatabaseDoc { name, path, wanted, files, volumes, used_bytes, limit_bytes, .. } = database;
     let needs = format!("needs {wanted} {}", if *wanted == 1 { "replica" } else { "replicas" });
     if !volumes.is_empty() {
-        let listed: Vec<String> =
-            volumes.iter().map(|(name, path)| format!("{name} at {path}")).collect();
+        let listed: Vec<String> = match database.stack_volumes.is_empty() {
+            true => volumes.iter().map(|(name, path)| format!("{name} at {path}")).collect(),
+            false => database.stack_volumes.clone(),
+        };
+        let label = if database.stack_volumes.len() > 1 { "volumes" } else { "volume" };
         let usage = used_bytes.zip(*limit_bytes);
         let usage = usage
             .map(|(used, limit)| format!(" {} of {} used,", format_size(used), format_size(limit)));
         return format!(
-            "volume {}:{} each fsync {needs}",
+            "{label} {}:{} each fsync {needs}",
             listed.join(", "),
             usage.unwrap_or_default()
         );

@@ -32,15 +32,15 @@ pub(in crate::cli) enum VolumeCommand {
         /// The copy, which must not exist
         #[arg(long, value_name = "PATH")]
         to: PathBuf,
-        /// Copy only this file or directory of the volume
+        /// Copy only this file or directory: relative to the volume, or as the program sees it
         #[arg(long, value_name = "PATH")]
         path: Option<String>,
         /// The point in time: "2026-12-21 14:30" or "14:30:05" (UTC), or an age such as 10m
         #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
         at: Option<u64>,
-        /// The volume, if the application has several
+        /// The volume, if the application has several; of a stack, by its name in the Compose file
         #[arg(long, value_name = "NAME")]
-        volume: Option<Name>,
+        volume: Option<String>,
     },
 }
 

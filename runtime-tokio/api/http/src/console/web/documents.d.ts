@@ -279,6 +279,7 @@ interface Database {
   files?: string[];
   snapshot_ms?: number;
   volumes?: Record<string, string>;
+  stack_volumes?: string[];
   used_bytes?: number;
   limit_bytes?: number;
 }

@@ -175,9 +175,9 @@ function certificates({ deployment }) {
 
 /** @param {App} app */
 function databases({ databases = [] }) {
-  return databases.map(({ name, path, wanted, copies, volumes, used_bytes, limit_bytes }) =>
+  return databases.map(({ name, path, wanted, copies, volumes, stack_volumes, used_bytes, limit_bytes }) =>
     panel(
-      volumes ? `Volume ${Object.keys(volumes).join(', ')}` : `Database ${name}`,
+      volumes ? `Volume ${(stack_volumes ?? Object.keys(volumes)).join(', ')}` : `Database ${name}`,
       table(copies, [
         ['Replica', (it) => nodeLink(it.node)],
         ['State', (it) => badge(it.state)],
