@@ -284,14 +284,9 @@ impl FromStr for Id {
 
     fn from_str(text: &str) -> Result<Id, Wrong> {
         let invalid = || Wrong(format!("`{}` is not a valid node ID", text.escape_debug()));
-        let mut id = [0; 32];
-        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(invalid());
-        }
-        for (at, byte) in id.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| invalid())?;
-        }
-        Ok(Id(NodeId(id)))
+        let bytes =
+            data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map_err(|_| invalid())?;
+        Ok(Id(NodeId(bytes.try_into().map_err(|_| invalid())?)))
     }
 }
 

@@ -10,6 +10,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use data_encoding::HEXLOWER;
 use quorate_access::Rights;
 use serde::{Deserialize, Serialize};
 
@@ -170,7 +171,7 @@ impl User {
     #[must_use]
     pub fn token(&self, name: &str, expires_ms: u64) -> String {
         // A header can contain only ASCII.
-        let name: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
+        let name = HEXLOWER.encode(name.as_bytes());
         let claim = format!("{name}.{expires_ms}");
         format!("{claim}.{}", self.mac(&claim))
     }
@@ -300,8 +301,7 @@ impl Users {
     pub fn login(&self, token: &str) -> Option<Login<'_>> {
         let (claim, mac) = token.rsplit_once('.')?;
         let (name, expires_ms) = claim.split_once('.')?;
-        let byte = |at| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
-        let name: Vec<u8> = (0..name.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+        let name = HEXLOWER.decode(name.as_bytes()).ok()?;
         let (name, user) = self.users.get_key_value(str::from_utf8(&name).ok()?)?;
         // Hashes are compared in constant time.
         let mac = blake3::Hash::from_hex(mac).ok().filter(|mac| user.mac(claim) == *mac)?;

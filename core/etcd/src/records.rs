@@ -57,9 +57,7 @@ pub(crate) fn lock_of(key: &Bytes) -> Option<Bytes> {
 }
 
 pub(crate) fn from_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let bytes = text.chunks(2).map(|it| Some((digit(it[0])? * 16 + digit(*it.get(1)?)?) as u8));
-    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+    data_encoding::HEXLOWER_PERMISSIVE.decode(text).ok()?.try_into().ok()
 }
 
 /// The fields of all records. Each kind uses some of them.

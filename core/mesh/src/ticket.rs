@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
+use data_encoding::BASE32_NOPAD_NOCASE;
 use quorate_store::invitation::Invitation;
 use quorate_store::store::Founding;
 use serde::{Deserialize, Serialize};
@@ -37,7 +38,6 @@ pub const MAX_TICKET_CONTACTS: usize = 8;
 /// Maximum length of a ticket's text, in bytes.
 pub const MAX_TICKET_BYTES: usize = 8192;
 const CHECKSUM_BYTES: usize = 4;
-const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// The information that a node needs to join a mesh. See the [module](self).
 ///
@@ -176,41 +176,11 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(5) * 8);
-    let (mut buffer, mut bits) = (0u32, 0);
-    for byte in bytes {
-        buffer = (buffer << 8) | u32::from(*byte);
-        bits += 8;
-        while bits >= 5 {
-            bits -= 5;
-            text.push(char::from(ALPHABET[(buffer >> bits) as usize & 31]));
-        }
-    }
-    if bits > 0 {
-        text.push(char::from(ALPHABET[(buffer << (5 - bits)) as usize & 31]));
-    }
-    text
+    BASE32_NOPAD_NOCASE.encode(bytes).to_ascii_lowercase()
 }
 
-/// Decodes text from [`encode`]. Returns `None` for any other text.
 fn decode(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len() * 5 / 8);
-    let (mut buffer, mut bits) = (0u32, 0);
-    for letter in text.bytes() {
-        let value = match letter {
-            b'a'..=b'z' => letter - b'a',
-            b'2'..=b'7' => letter - b'2' + 26,
-            _ => return None,
-        };
-        buffer = (buffer << 5) | u32::from(value);
-        bits += 5;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((buffer >> bits) as u8);
-        }
-    }
-    // The leftover bits must be fewer than one letter, and zero.
-    (bits < 5 && buffer & ((1 << bits) - 1) == 0).then_some(bytes)
+    BASE32_NOPAD_NOCASE.decode(text.as_bytes()).ok()
 }
 
 #[cfg(test)]
@@ -219,6 +189,8 @@ mod tests {
     use alloc::string::ToString;
     use proptest::prelude::*;
     use quorate_machine::NodeId;
+
+    const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
     fn ticket(contacts: usize) -> Ticket {
         let contact = |n: usize| Contact {

@@ -1,35 +1,16 @@
 //! Fixed-length byte arrays that are written in hexadecimal.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 /// Decodes exactly `2 * N` hexadecimal digits of either case.
 pub(super) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digits = text.as_bytes();
-    if digits.len() != 2 * N {
-        return None;
-    }
-    let digit = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    };
-    let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(bytes)
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
-/// Encodes `bytes` as hexadecimal into the buffer `digits`, which must be twice as long. Avoids
-/// per-byte formatting, because transports write thousands of events.
+/// Encodes `bytes` as hexadecimal into the buffer `digits`, which must be twice as long.
 pub(super) fn encode<'a>(bytes: &[u8], digits: &'a mut [u8]) -> &'a str {
-    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
-    core::str::from_utf8(digits).expect("hexadecimal digits are valid UTF-8")
+    HEXLOWER.encode_mut_str(bytes, digits)
 }
-
-const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// Defines a newtype over a byte array. It is displayed and parsed as hexadecimal, and serialized
 /// as hexadecimal in human-readable formats and as raw bytes in others.

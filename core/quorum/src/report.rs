@@ -193,8 +193,7 @@ impl SignedReport {
         tag("node_id", node.to_string());
         tag("action_at", at.to_string());
         tag("proposal", proposal.to_string());
-        let digits = |byte: u8| alloc::format!("{byte:02x}");
-        tag("node_sig", self.signature.to_bytes().into_iter().map(digits).collect());
+        tag("node_sig", data_encoding::HEXLOWER.encode(&self.signature.to_bytes()));
         let content = alloc::format!("{} of {network} to {version}: {label}", action.as_str());
         Draft { created_at: *at, kind: KIND, tags, content }
     }

@@ -51,7 +51,7 @@ pub(crate) struct MirroredStoreSetup<N: Net> {
 /// Returns the endpoint name of a mirrored store, which also appears in its addresses. It is a
 /// prefix of the store's ID that is long enough to make collisions infeasible.
 pub(crate) fn endpoint_of(store: &Hash) -> String {
-    store.prefix().iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&store.prefix())
 }
 
 impl Node {

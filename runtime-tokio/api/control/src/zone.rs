@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::zones::ZoneTicket;
 use quorate_core::apps::definition::Definition;
@@ -86,7 +87,7 @@ impl Zones<'_> {
 
     async fn invite(&self, name: &Name) -> Result<(), Failure> {
         let own = self.own(name).await?;
-        let invited = zones::invite(&self.registry, name, own, &hex(&secret())).await;
+        let invited = zones::invite(&self.registry, name, own, &HEXLOWER.encode(&secret())).await;
         let secret = invited.map_err(|error| self.procedure_failed(name, error))?;
         // In a newly created cluster, this node may not have announced itself yet.
         let until = Instant::now() + TIMEOUT;
@@ -215,10 +216,6 @@ impl Zones<'_> {
             _ => Ok(()),
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn missing(name: &Name) -> Failure {

@@ -132,10 +132,6 @@ fn keys(prefix: &str) -> Keys {
 }
 
 fn node_id(hex: &str) -> Option<NodeId> {
-    let digits = Some(hex).filter(|hex| hex.len() == 64 && hex.is_ascii())?;
-    let mut id = [0; 32];
-    for (at, byte) in id.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).ok()?;
-    }
+    let id = data_encoding::HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.try_into().ok()?;
     Some(NodeId(id))
 }

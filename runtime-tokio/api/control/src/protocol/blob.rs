@@ -24,7 +24,7 @@ impl Serialize for Blob {
         match std::str::from_utf8(&self.0) {
             Ok(text) => serializer.serialize_str(text),
             Err(_) => {
-                let hex: String = self.0.iter().map(|byte| format!("{byte:02x}")).collect();
+                let hex = data_encoding::HEXLOWER.encode(&self.0);
                 let mut map = serializer.serialize_map(Some(1))?;
                 map.serialize_entry("hex", &hex)?;
                 map.end()
@@ -89,10 +89,7 @@ impl<'de> Visitor<'de> for BlobVisitor {
 
 /// Decodes hexadecimal text. Returns `None` for an odd length or an invalid digit.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> =
-        text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect::<Option<_>>()?;
-    let (pairs, rest) = digits.as_chunks::<2>();
-    rest.is_empty().then(|| pairs.iter().map(|[high, low]| high << 4 | low).collect())
+    data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
+use data_encoding::HEXLOWER;
 use flate2::read::GzDecoder;
 use quorate_control::protocol::Failure;
 use sha2::{Digest, Sha256};
@@ -61,7 +62,7 @@ impl Release {
         if !binary.exists() {
             let path = fetch(location, name, work.path())?;
             let archive = fs::read(&path).map_err(|it| unreadable(&path, &it))?;
-            if !sum.eq_ignore_ascii_case(&hexadecimal(&Sha256::digest(&archive))) {
+            if !sum.eq_ignore_ascii_case(&HEXLOWER.encode(&Sha256::digest(&archive))) {
                 let why = format!("{name} does not match its checksum in {location}/{SUMS}");
                 return Err(Failure::refused(format!("{why}: get the release again")));
             }
@@ -70,10 +71,6 @@ impl Release {
         }
         Ok(binary)
     }
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat()
 }
 
 /// Returns the path of one of the release's files, after downloading it to `work` if necessary.
