@@ -137,7 +137,8 @@ class QuorateServer(Node, Server):
     def __init__(self, binary: str, data: Path, http: str = "off") -> None:
         self.port = free_port()
         self.launch = self.start
-        super().__init__(binary, data, "--etcd", f"127.0.0.1:{self.port}", listen=free_address(), http=http)
+        flags = ("--etcd", f"127.0.0.1:{self.port}", "--etcd-auth", "none")
+        super().__init__(binary, data, *flags, listen=free_address(), http=http)
 
 
 class EtcdServer(Etcd, Server):

@@ -96,7 +96,7 @@ def type_name(header: list[str]) -> str:
 
 def sources(*patterns: str) -> list[Source]:
     files = subprocess.check_output(["git", "ls-files", *patterns], text=True).splitlines()
-    return [Source(file) for file in files if not re.search(r"/(tests?|examples|benches|deprecated)[/.]", file)]
+    return [Source(file) for file in files if not re.search(r"/(tests?|examples|benches)[/.]", file)]
 
 
 def unsimulated() -> set[str]:

@@ -158,8 +158,12 @@ impl Definition {
         let known = self.path_variables();
         // Version 0.1 has accepted a variable without braces.
         let is_strict = self.deploy_setting().is_some();
-        for value in self.env.values() {
-            check_expanded(&expand_value(value, &known), is_strict)?;
+        for (name, value) in &self.env {
+            // The value may come from `env_file`, so the error names only the variable.
+            if let Some(problem) = find_problem(&expand_value(value, &known), is_strict) {
+                let subject = format!("a path in the value of `{}`", name.escape_debug());
+                return Err(bad_path(&subject, problem));
+            }
         }
         let mut commands =
             [&self.run, &self.release].into_iter().chain(self.job.values().map(|it| &it.run));
@@ -193,23 +197,26 @@ fn check_arguments(words: &[String], needs_braces: bool) -> Result<(), Wrong> {
     let mut checked = arguments(words)
         .enumerate()
         .filter(|(index, (_, has_variable))| *has_variable || is_single_word(*index));
-    checked.try_for_each(|(_, (word, _))| check_expanded(word, needs_braces))
+    checked.try_for_each(|(_, (word, _))| match find_problem(word, needs_braces) {
+        Some(problem) => Err(bad_path(&format!("`{}`", word.escape_debug()), problem)),
+        None => Ok(()),
+    })
 }
 
-fn check_expanded(text: &str, needs_braces: bool) -> Result<(), Wrong> {
+/// Returns what is wrong with a path variable that is left in an expanded text.
+fn find_problem(text: &str, needs_braces: bool) -> Option<&'static str> {
     let lacks_braces = PATH_VARIABLES.iter().any(|it| text.contains(&it.replace('{', "")));
-    let problem = if has_path_variable(text) {
-        "names no entry of `files`, `database` or `volume`"
-    } else if needs_braces && lacks_braces && !text.contains(char::is_whitespace) {
-        "needs braces"
-    } else {
-        return Ok(());
-    };
-    Err(Wrong(format!(
-        "`{}` {problem}: the first directory is ${{QUORATE_FILES_1}}, `database.main` is \
-         ${{QUORATE_DATABASE_MAIN}}, and `volume.data` is ${{QUORATE_VOLUME_DATA}}",
-        text.escape_debug()
-    )))
+    if has_path_variable(text) {
+        return Some("names no entry of `files`, `database` or `volume`");
+    }
+    (needs_braces && lacks_braces && !text.contains(char::is_whitespace)).then_some("needs braces")
+}
+
+fn bad_path(subject: &str, problem: &str) -> Wrong {
+    Wrong(format!(
+        "{subject} {problem}: the first directory is ${{QUORATE_FILES_1}}, `database.main` is \
+         ${{QUORATE_DATABASE_MAIN}}, and `volume.data` is ${{QUORATE_VOLUME_DATA}}"
+    ))
 }
 
 #[cfg(test)]
@@ -242,6 +249,13 @@ mod tests {
         assert_eq!(obsolete(&stored, &needed, u64::MAX), ["old", "other"]);
         assert_eq!(obsolete(&stored[2..], &needed[..1], 5), [""; 0], "two first versions");
         assert_eq!(obsolete(&stored, &[], 5).len(), 4, "the application was removed");
+    }
+
+    #[test]
+    fn a_bad_path_in_a_variable_is_refused_without_quoting_its_value() {
+        let definition = read(r#""run":["a"],"env":{"URL":"hunter2@${QUORATE_FILES_2}"}"#);
+        let Wrong(message) = definition.check_variables().unwrap_err();
+        assert!(message.contains("`URL` names no entry") && !message.contains("hunter2"));
     }
 
     #[test]

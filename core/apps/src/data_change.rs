@@ -15,6 +15,10 @@ use crate::stack::plan::{Question, Topic};
 use crate::stack::{DIRECTORIES, Stack};
 use crate::words::{Name, Wrong};
 
+/// The value of `--without` that gives up what a program has written into its artifact. A node reports only one
+/// of those files, so their paths could not be listed.
+const ARTIFACT: &str = "artifact";
+
 /// Checks a definition that comes without a Compose project, so that no plan is reviewed for it.
 ///
 /// # Errors
@@ -73,6 +77,14 @@ pub fn questions(view: &View, next: &Definition, without: &[String]) -> Vec<Ques
     let mut questions = Vec::new();
     for (topic, place) in found.filter(|(_, place)| !without.contains(place.path)) {
         Question::add(&mut questions, topic, "", place.path.clone());
+    }
+
+    let details = view.reports(name).flat_map(|(_, report)| report.details.iter());
+    if let Some(file) = details.flat_map(|it| &it.in_artifact).next()
+        && current.artifact != next.artifact
+        && !without.iter().any(|it| it == ARTIFACT)
+    {
+        Question::add(&mut questions, Topic::InArtifact, file, ARTIFACT.into());
     }
     questions
 }

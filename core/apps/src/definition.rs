@@ -554,7 +554,3 @@ impl Definition {
             || self.image.as_deref().is_some_and(crate::image::is_pinned)
     }
 }
-
-/// The former name of [`Constraints`].
-#[deprecated(note = "renamed to `Constraints`")]
-pub type Place = Constraints;

@@ -66,7 +66,6 @@ pub mod hooks;
 pub mod image;
 #[doc(hidden)]
 pub mod image_retention;
-pub mod imported;
 pub mod ingress;
 pub mod jobs;
 #[cfg(test)]

@@ -80,20 +80,3 @@ quorate_machine::bugs! {
     versions_with_data_overlap in deploys: "the new version of a program with a database starts beside the old one, without the lock"
     primary_restarts_beside_the_spare in deploys: "a stateless site restarts with a version that has not passed its trial on the spare"
 }
-
-quorate_machine::retired_bugs! {
-    lapsed_holders_announce everything_moves_at_once windows_are_always_open
-    moves_are_paid_for_again leaves_before_the_next_is_ready next_build_overtakes
-    runs_on_beyond_its_lease hand_overs_wait_for_ever tried_once_and_never_again
-    gone_instances_are_found old_zones_keep_nothing
-    old_copies_take_over witnesses_elect_whoever_asks any_zone_gives_the_lease
-    only_witnesses_give_leases restarted_programs_are_not_told new_builds_inherit_the_rest
-    steady_runs_do_not_clear_the_rests last_words_are_not_handed_over
-    renews_before_the_last_is_ready claimed_addresses_are_taken gives_way_to_who_cannot_begin
-    apart_in_one_direction names_are_kept_without_the_address announcements_grow_ever_rarer
-    hand_overs_outlive_the_program given_up_for_ever only_failures_clear_the_record
-    holders_do_not_say_that_they_wait reloaded_views_forget_the_unread
-    missed_answers_outlive_the_program one_try_takes_the_address_off
-    unread_applications_lose_their_table saved_moves_survive_a_disturbance names_outlast_the_mode
-    refused_releases_count_as_done
-}

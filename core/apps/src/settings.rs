@@ -89,9 +89,7 @@ impl Definition {
                 );
             }
         }
-        self.confine
-            .iter()
-            .try_for_each(|it| it.check(&self.name, self.user.as_deref(), is_container))?;
+        self.confine.iter().try_for_each(|it| it.check(&self.name))?;
         self.zones.iter().try_for_each(|it| it.check(self.mode))?;
         self.hooks.iter().try_for_each(|hooks| hooks.check(self.mode))?;
         self.snapshots.iter().try_for_each(|it| it.check(!self.database.is_empty()))?;
@@ -139,6 +137,10 @@ impl Definition {
 
         self.check_feature(view, unreachable, crate::stack::plan::FEATURE, |it| {
             it.stack.as_ref()?.plan.as_ref().and(Some("stack.plan"))
+        })?;
+        self.check_feature(view, unreachable, crate::confinement::FEATURE, |it| {
+            let is_new = it.confine.as_ref()?.needs_feature(it.user.as_deref(), it.image.is_some());
+            is_new.then_some("confine")
         })?;
         self.check_feature(view, unreachable, crate::sealed_env::FEATURE, |it| {
             it.sealed_env.as_ref().and(Some("env_file"))

@@ -467,12 +467,9 @@ pub struct Followed {
     /// The path of the newest quarantined database on this node.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub aside: String,
-    /// Whether the reporting node requires [`proof`]. Nodes of earlier versions do not.
+    /// Always set, because version 0.3 promotes a zone without loss only if its nodes require [`proof`].
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub checks_proof: bool,
-    /// Whether the last node replicated from runs an earlier version and gives no proof.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
-    pub unconfirmed: bool,
     /// The fencing token of the primary whose commits were replicated, or of an earlier primary.
     /// `None` if either node runs an earlier version.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -657,11 +657,3 @@ impl Machine for Cluster {
         );
     }
 }
-
-/// The former name of [`ClientRequest`].
-#[deprecated(note = "renamed to `ClientRequest`")]
-pub type Asked = ClientRequest;
-
-/// The former name of [`SuspensionState`].
-#[deprecated(note = "renamed to `SuspensionState`")]
-pub use self::SuspensionState as Standing;

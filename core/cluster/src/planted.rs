@@ -91,24 +91,3 @@ quorate_machine::bugs! {
     restart_forgets_a_long_lease in cluster: "a restarted voter refuses candidates for the base timeout, although it had agreed to a longer one"
     long_lease_outlives_its_voters in cluster: "a leader keeps a long lease through membership changes, although the new voters have not agreed to it"
 }
-
-quorate_machine::retired_bugs! {
-    promised_to_lower_ballots promised_while_bound own_log_is_enough any_leader_is_the_named_one
-    last_append_not_repeated position_not_compared needless_snapshot_asked_for
-    transactions_need_no_token release_frees_whoever_holds unavailable_though_proposed
-    earlier_lives_are_answered old_copies_take_part removed_long_ago_is_removed
-    only_the_last_cluster_is_remembered former_clusters_go_with_the_journal
-    promises_to_former_clusters_lapse lost_clusters_are_forgotten founding_may_be_trimmed_away
-    removed_members_vote_on lost_majority_goes_on served_as_often_as_it_comes
-    snapshot_keeps_the_tail older_ballots_counted two_changes_at_once next_holder_steps_down
-    hands_over_for_ever watch_waits_for_the_next_change once_to_vote_always_to_vote
-    who_withdrew_cannot_campaign_again witnesses_ask_the_next_leader_again
-    dropped_changes_of_members_stay refused_transactions_are_watched passed_proposals_are_made_again
-    journal_outlives_its_snapshots earlier_seats_still_vote waiting_renewals_go_with_the_lead
-    repeated_removal_is_refused snapshot_hides_only_earlier_leaders learner_of_another_cluster_stays
-    witnesses_are_added_unasked witnesses_go_on_alone leader_stands_aside_in_office
-    who_was_willing_is_not_asked_again proposals_beyond_a_snapshot_wait_on watches_outlast_a_halt
-    watches_resume_across_a_recovery half_a_restore_stands restored_history_seems_complete
-    trailing_bytes_are_ignored upgrade_is_sent_to_an_old_leader old_versions_are_added
-    level_goes_with_the_journal
-}

@@ -13,9 +13,3 @@ quorate_machine::bugs! {
     only_the_first_few_are_asked in content: "peers that replied negatively still count as pending queries, so at most three peers are ever queried"
     lingering_fetches_keep_their_room in content: "an idle fetch is not evicted to make room for a new one"
 }
-
-quorate_machine::retired_bugs! {
-    any_bytes_will_do one_peer_is_enough each_reader_fetches silence_is_waited_out
-    busy_providers_count_as_silent lost_providers_are_not_waited_for what_is_given_up_is_sought
-    other_readers_keep_a_fetch_alive
-}

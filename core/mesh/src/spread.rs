@@ -89,28 +89,6 @@ pub enum Plan {
     Sync,
 }
 
-/// The recipients of an eager push.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Push {
-    /// All peers.
-    ToAll,
-    /// Only older peers that do not support IHAVE ([`Word`]). The others are sent
-    /// [announcements](Spread::pass_on).
-    ToOlder,
-}
-
-/// The gossip features that a peer supports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Knows {
-    /// The peer supports only eager push.
-    #[default]
-    Push,
-    /// The peer also accepts IHAVEs ([`Word`]) and requests missing entries.
-    Word,
-    /// The peer also participates in broadcast [trees](tree).
-    Trees,
-}
-
 /// A gossip action that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Due {
@@ -159,7 +137,6 @@ pub struct Spread {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct GossipPeer {
-    knows: Knows,
     /// Pending IHAVEs for the peer, by author: the sequence number, and whether the author has a
     /// tree.
     pending_ihaves: SortedMap<NodeId, (u64, bool)>,
@@ -178,9 +155,9 @@ struct GossipPeer {
 
 impl Spread {
     /// Starts gossiping with a peer.
-    pub fn open(&mut self, peer: NodeId, knows: Knows) {
+    pub fn open(&mut self, peer: NodeId) {
         self.close(&peer);
-        self.peers.insert(peer, GossipPeer { knows, ..GossipPeer::default() });
+        self.peers.insert(peer, GossipPeer::default());
     }
 
     /// Stops gossiping with a peer.
@@ -205,11 +182,8 @@ impl Spread {
 
     /// Decides how to propagate new entries received from `from`.
     #[must_use]
-    pub fn plan(&self, entries: Vec<Bytes>, from: NodeId, push: Push) -> Plan {
-        let takes = |(peer, it): &(&NodeId, &GossipPeer)| {
-            **peer != from && (push == Push::ToAll || it.knows == Knows::Push)
-        };
-        let to: Vec<NodeId> = self.peers.iter().filter(takes).map(|(peer, _)| *peer).collect();
+    pub fn plan(&self, entries: Vec<Bytes>, from: NodeId) -> Plan {
+        let to: Vec<NodeId> = self.peers.keys().copied().filter(|peer| *peer != from).collect();
         if entries.is_empty() || to.is_empty() {
             Plan::Nothing
         } else if is_few(&entries) {
@@ -244,7 +218,7 @@ impl Spread {
         let soon = self.announce_time(came, cx);
         let crosses = self.among_many && from == author && is_near && came != Arrival::Down;
         let (is_child, mut ahead) = (self.trees.pushes(&author), None);
-        for (peer, it) in self.peers.iter_mut().filter(|(_, it)| it.knows > Knows::Push) {
+        for (peer, it) in &mut self.peers {
             let has = it.ahead.get(&author).copied().unwrap_or(0);
             if has > height {
                 ahead = ahead.max(Some((has, *peer)));
@@ -353,8 +327,7 @@ impl Spread {
     pub fn due(&mut self, now: Time) -> Vec<Due> {
         let mut due = Vec::new();
         self.trees.sweep(now);
-        let knows = |peer: &NodeId| self.peers.get(peer).is_some_and(|it| it.knows == Knows::Trees);
-        let branches = self.trees.outbox.drain(..).filter(|(peer, _)| knows(peer));
+        let branches = self.trees.outbox.drain(..).filter(|it| self.peers.contains_key(&it.0));
         due.extend(branches.map(|(peer, message)| Due::Tree(peer, message)));
         while let Some(author) = self.trees.overdue(now) {
             let nearest_us =
@@ -470,7 +443,7 @@ impl GossipPeer {
     fn flush_ihaves(&mut self, peer: NodeId, due: &mut Vec<Due>) {
         let (mut words, mut briefs) = (Vec::new(), Vec::new());
         while let Some((author, (height, is_busy))) = self.pending_ihaves.pop_first() {
-            match author.0.first_chunk().filter(|_| is_busy && self.knows == Knows::Trees) {
+            match author.0.first_chunk().filter(|_| is_busy) {
                 Some(prefix) => briefs.push((*prefix, height)),
                 None => words.push((author, height)),
             }

@@ -68,37 +68,23 @@ pub struct Ticket {
 }
 
 /// The reason why a text cannot be parsed as a ticket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum TicketError {
     /// The text does not start with the ticket prefix.
+    #[error("this is not a ticket: a ticket begins with `{PREFIX}{VERSION}`")]
     NotATicket,
     /// The text has the ticket prefix, but is incomplete or mistyped.
+    #[error("the ticket is incomplete or mistyped: copy all of it again")]
     Damaged,
     /// The ticket's format is newer than this program supports.
+    #[error(
+        "the ticket has format {version}, but this program reads only format {VERSION}: update the program"
+    )]
     Newer {
         /// The ticket's format version.
         version: u32,
     },
 }
-
-impl fmt::Display for TicketError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TicketError::NotATicket => {
-                write!(f, "this is not a ticket: a ticket begins with `{PREFIX}{VERSION}`")
-            }
-            TicketError::Damaged => {
-                f.write_str("the ticket is incomplete or mistyped: copy all of it again")
-            }
-            TicketError::Newer { version } => write!(
-                f,
-                "the ticket has format {version}, but this program reads only format {VERSION}: update the program"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for TicketError {}
 
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

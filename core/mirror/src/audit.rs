@@ -152,10 +152,6 @@ fn chunk_of(nonce: u64, entry: &Hash, length: usize) -> usize {
     u32::from_le_bytes([a, b, c, d]) as usize % length.div_ceil(CHUNK_BYTES).max(1)
 }
 
-/// The former name of [`EntryPosition`].
-#[deprecated(note = "renamed to `EntryPosition`")]
-pub type Place = EntryPosition;
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -634,7 +634,3 @@ fn put<T: Ord>(set: &mut BTreeSet<T>, item: T, add: bool) {
         set.remove(&item);
     }
 }
-
-/// The former name of [`MirroredStore`].
-#[deprecated(note = "renamed to `MirroredStore`")]
-pub type Held = MirroredStore;

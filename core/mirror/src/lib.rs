@@ -419,7 +419,3 @@ impl fmt::Debug for StepContext<'_> {
         f.debug_struct("Step").field("now", &self.cx.now).finish_non_exhaustive()
     }
 }
-
-/// The former name of [`MirrorNotification`].
-#[deprecated(note = "renamed to `MirrorNotification`")]
-pub use self::MirrorNotification as News;

@@ -14,13 +14,3 @@ quorate_machine::bugs! {
     a_new_token_revives_the_old in mirrors: "revoked tokens become valid again when their owner is issued a new one"
     a_broken_link_ends_the_challenge in mirrors: "a challenge is not repeated if the mirror disconnects before answering it"
 }
-
-quorate_machine::retired_bugs! {
-    quotas_are_not_reserved one_store_too_many_goes asked_for_too_late tokens_are_for_ever
-    any_entry_passes_the_audit lost_until_the_next_renewal absent_owners_are_never_told
-    quotas_go_with_trust members_for_ever priority_waits_for_the_renewal renewals_are_charged_again
-    time_begins_anew_with_each_start ended_leases_count_as_fresh quiet_time_is_not_written_down
-    tokens_work_for_whoever_shows_them lost_notices_wait_for_an_audit deleting_needs_a_link
-    a_quota_ends_with_its_lease no_way_back_among_many a_challenge_outlasts_the_lease
-    what_leaves_is_told_its_limit
-}

@@ -473,30 +473,18 @@ pub enum Holds {
 }
 
 /// The reason why a store cannot be joined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum JoinError {
     /// This node's current store is not empty.
+    #[error("this node's store already has {entries} entries: join with a new data directory")]
     HasEntries {
         /// The number of entries in the current store.
         entries: u64,
     },
     /// This node has already joined that store.
+    #[error("this node already belongs to that mesh")]
     AlreadyJoined,
 }
-
-impl fmt::Display for JoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            JoinError::HasEntries { entries } => write!(
-                f,
-                "this node's store already has {entries} entries: join with a new data directory"
-            ),
-            JoinError::AlreadyJoined => f.write_str("this node already belongs to that mesh"),
-        }
-    }
-}
-
-impl core::error::Error for JoinError {}
 
 /// The reason why a node closes a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

@@ -3,7 +3,6 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,17 +19,22 @@ pub struct Certificate {
 }
 
 /// The reason why a certificate is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCertificate {
     /// The certificate has no votes, or more than there can be maintainers.
+    #[error("the certificate has {0} votes, but must have 1 to {MAX_MAINTAINERS}")]
     Number(usize),
     /// A vote is malformed or has an invalid signature.
+    #[error("a vote is invalid: {0}")]
     Signal(Refusal),
     /// The votes are for different proposals.
+    #[error("the votes are for different proposals")]
     Different,
     /// The votes are for another network.
+    #[error("the votes are for another network")]
     WrongNetwork,
     /// Too few maintainers have signed to form a quorum.
+    #[error("{signed} maintainers signed, but a quorum needs {needed}")]
     NoQuorum {
         /// The number of maintainers that signed.
         signed: usize,
@@ -38,24 +42,6 @@ pub enum BadCertificate {
         needed: u32,
     },
 }
-
-impl fmt::Display for BadCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BadCertificate::Number(n) => {
-                write!(f, "the certificate has {n} votes, but must have 1 to {MAX_MAINTAINERS}")
-            }
-            BadCertificate::Signal(refusal) => write!(f, "a vote is invalid: {refusal}"),
-            BadCertificate::Different => f.write_str("the votes are for different proposals"),
-            BadCertificate::WrongNetwork => f.write_str("the votes are for another network"),
-            BadCertificate::NoQuorum { signed, needed } => {
-                write!(f, "{signed} maintainers signed, but a quorum needs {needed}")
-            }
-        }
-    }
-}
-
-impl core::error::Error for BadCertificate {}
 
 impl Certificate {
     /// Verifies the certificate and returns the proposal that a quorum of `maintainers` approved.

@@ -10,7 +10,6 @@ use alloc::borrow::ToOwned;
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
 use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
@@ -37,28 +36,15 @@ pub struct Maintainers {
 }
 
 /// The reason why a set of maintainers is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadMaintainers {
     /// The set is empty, or larger than [`MAX_MAINTAINERS`].
+    #[error("there are {0} maintainers, but there must be 1 to {MAX_MAINTAINERS}")]
     Number(usize),
     /// The threshold is zero, or larger than the set.
+    #[error("the quorum is {0}, but must be from 1 to the number of maintainers")]
     Threshold(u32),
 }
-
-impl fmt::Display for BadMaintainers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BadMaintainers::Number(n) => {
-                write!(f, "there are {n} maintainers, but there must be 1 to {MAX_MAINTAINERS}")
-            }
-            BadMaintainers::Threshold(n) => {
-                write!(f, "the quorum is {n}, but must be from 1 to the number of maintainers")
-            }
-        }
-    }
-}
-
-impl core::error::Error for BadMaintainers {}
 
 impl Maintainers {
     /// Creates the initial set of maintainers.

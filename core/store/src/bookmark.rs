@@ -17,7 +17,6 @@
 //! missed changes can no longer be determined.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
@@ -214,27 +213,16 @@ struct ChainBookmark {
 }
 
 /// The reason why a node cannot resume from a bookmark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Lost {
     /// The node is missing entries that the reader has seen. They may still arrive.
+    #[error("this node does not yet have all entries that the reader has seen")]
     Behind,
     /// The necessary history was pruned, or a chain was truncated, or the node has a different
     /// branch of a chain.
+    #[error("the changes since that position were pruned, or are no longer part of any chain")]
     Forgotten,
 }
-
-impl fmt::Display for Lost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Lost::Behind => "this node does not yet have all entries that the reader has seen",
-            Lost::Forgotten => {
-                "the changes since that position were pruned, or are no longer part of any chain"
-            }
-        })
-    }
-}
-
-impl core::error::Error for Lost {}
 
 impl Bookmark {
     /// Creates a bookmark for a reader at position `position` that is catching up with all valid

@@ -33,7 +33,6 @@ mod tests;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::fmt;
 
 use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, WallTime};
@@ -473,47 +472,46 @@ pub(crate) fn keys(marks: &[Mark], retained: &[Retained]) -> SortedSet<(NodeId, 
 }
 
 /// The reason why a checkpoint cannot be proposed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    thiserror::Error,
+)]
 pub enum PruneError {
     /// The node is not a member with write access, so it cannot propose.
+    #[error("this node is not a member with write access: prune on another node")]
     NotAMember,
     /// The node does not know yet whether its own chain is complete.
+    #[error(
+        "the node is still checking with its peers that it has its own latest entries: try again"
+    )]
     CatchingUp,
     /// There are more chains than a checkpoint can cover.
+    #[error(
+        "more members have written than one checkpoint can cover: remove the members that have left"
+    )]
     TooManyChains,
     /// At least half of the members have been inactive for too long.
+    #[error(
+        "at least half of the members have been inactive for too long: remove the members that have left"
+    )]
     TooManyAbsent,
     /// Nothing was written since the last checkpoint.
+    #[error("nothing was written since the last checkpoint, or nothing is old enough to prune")]
     NothingNew,
     /// The store is encrypted, and this node cannot decrypt all entries, so it cannot compute which
     /// to retain.
+    #[error("this node cannot decrypt all of the encrypted store: prune on a member that can")]
     Sealed,
     /// The store is encrypted, and this node is still decrypting entries whose keys arrived late.
+    #[error("the node is still decrypting entries whose keys arrived late: try again")]
     Opening,
 }
-
-impl fmt::Display for PruneError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            PruneError::NotAMember => "this node is not a member with write access: prune on another node",
-            PruneError::CatchingUp => {
-                "the node is still checking with its peers that it has its own latest entries: try again"
-            }
-            PruneError::TooManyChains => {
-                "more members have written than one checkpoint can cover: remove the members that have left"
-            }
-            PruneError::TooManyAbsent => {
-                "at least half of the members have been inactive for too long: remove the members that have left"
-            }
-            PruneError::Sealed => {
-                "this node cannot decrypt all of the encrypted store: prune on a member that can"
-            }
-            PruneError::Opening => {
-                "the node is still decrypting entries whose keys arrived late: try again"
-            }
-            PruneError::NothingNew => "nothing was written since the last checkpoint, or nothing is old enough to prune",
-        })
-    }
-}
-
-impl core::error::Error for PruneError {}

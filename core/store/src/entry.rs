@@ -414,45 +414,30 @@ impl SignedHeader {
 }
 
 /// The reason why an entry cannot be decoded or created.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum EntryError {
     /// The bytes are not the canonical encoding of an entry.
+    #[error("not a well-formed entry")]
     Malformed,
     /// The format tag is not [`FORMAT`]. The bytes are from a newer version, or are not an entry.
+    #[error("an entry of an unknown format")]
     UnknownFormat,
     /// The entry is longer than [`MAX_ENTRY_BYTES`].
+    #[error("an entry longer than {MAX_ENTRY_BYTES} bytes")]
     TooLong,
     /// The body does not match the length or hash in the header.
+    #[error("an entry whose body does not match its signed header")]
     WrongBody,
     /// The operations take more than [`MAX_BODY_BYTES`].
+    #[error("a write is limited to {MAX_BODY_BYTES} bytes: split it")]
     BodyTooLong,
     /// There are no operations, or more than [`MAX_OPS`].
+    #[error("a write must have 1 to {MAX_OPS} operations: split it")]
     OpCount,
     /// A key or a member is empty or longer than [`MAX_KEY_BYTES`].
+    #[error("a key must have 1 to {MAX_KEY_BYTES} bytes")]
     KeyLength,
 }
-
-impl fmt::Display for EntryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EntryError::Malformed => write!(f, "not a well-formed entry"),
-            EntryError::UnknownFormat => write!(f, "an entry of an unknown format"),
-            EntryError::TooLong => write!(f, "an entry longer than {MAX_ENTRY_BYTES} bytes"),
-            EntryError::WrongBody => {
-                write!(f, "an entry whose body does not match its signed header")
-            }
-            EntryError::BodyTooLong => {
-                write!(f, "a write is limited to {MAX_BODY_BYTES} bytes: split it")
-            }
-            EntryError::OpCount => {
-                write!(f, "a write must have 1 to {MAX_OPS} operations: split it")
-            }
-            EntryError::KeyLength => write!(f, "a key must have 1 to {MAX_KEY_BYTES} bytes"),
-        }
-    }
-}
-
-impl core::error::Error for EntryError {}
 
 /// Builds the claim that `author` signed `message`, with the signature at the start of `rest`.
 fn claim<'a>(author: &'a NodeId, message: &'a [u8], rest: &[u8]) -> Claim<'a> {

@@ -31,7 +31,6 @@ mod tests;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 
 use bytes::Bytes;
 use quorate_machine::cow::{CowMap, CowVec};
@@ -528,35 +527,24 @@ impl ForkProof {
 }
 
 /// The reason why a fork proof is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum ProofError {
     /// A side is empty, too long, not well-formed, or belongs to another store.
+    #[error("a malformed fork proof")]
     Malformed,
     /// A side's headers do not link to one another.
+    #[error("a fork proof whose headers are not linked")]
     NotLinked,
     /// A side does not end in a valid signature.
+    #[error("a fork proof that does not end with a valid signature")]
     NotSigned,
     /// The sides have different authors, or start at different sequence numbers.
+    #[error("a fork proof whose sides have different authors or sequence numbers")]
     DifferentPlaces,
     /// Both sides show the same entry.
+    #[error("a fork proof that shows the same entry twice")]
     OneEntry,
 }
-
-impl fmt::Display for ProofError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ProofError::Malformed => "a malformed fork proof",
-            ProofError::NotLinked => "a fork proof whose headers are not linked",
-            ProofError::NotSigned => "a fork proof that does not end with a valid signature",
-            ProofError::DifferentPlaces => {
-                "a fork proof whose sides have different authors or sequence numbers"
-            }
-            ProofError::OneEntry => "a fork proof that shows the same entry twice",
-        })
-    }
-}
-
-impl core::error::Error for ProofError {}
 
 /// Returns the prefix of `run` up to the first header with a valid signature.
 fn signed_run(run: &[Bytes], verify: Verify) -> Option<&[Bytes]> {

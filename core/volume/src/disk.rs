@@ -40,49 +40,34 @@ impl fmt::Display for File {
 }
 
 /// Why an operation on a replica has failed.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The disk has no space for a write to this file.
+    #[error("the disk has no space for `{0}`: free some")]
     Full(File),
     /// The disk has failed an operation on this file, for this reason.
+    #[error("cannot access `{0}`: {1}")]
     Io(File, String),
     /// The file does not match its checksums.
+    #[error("`{0}` does not match its checksums")]
     Damaged(File),
     /// The checkpoint has the format of a later version.
+    #[error("its format {0} is that of a later version: upgrade this node")]
     TooNew(u32),
     /// The primary's change does not lead to the checksum that it states.
+    #[error("it differs from the primary, and is compared with it")]
     Diverged,
     /// The history does not have this restore point, or no view has this ID.
+    #[error("this node no longer has the state at that time")]
     NoPoint(u64),
     /// Another primary or another replacement has come before a replacement could finish.
+    #[error("the application has moved, or another restore has begun: try again")]
     Superseded,
     /// The source of a copy has failed, or no longer answers.
+    #[error("the transfer was interrupted, and is continued later")]
     Interrupted,
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Full(file) => write!(f, "the disk has no space for `{file}`: free some"),
-            Error::Io(file, why) => write!(f, "cannot access `{file}`: {why}"),
-            Error::Damaged(file) => write!(f, "`{file}` does not match its checksums"),
-            Error::TooNew(version) => {
-                write!(f, "its format {version} is that of a later version: upgrade this node")
-            }
-            Error::Diverged => f.write_str("it differs from the primary, and is compared with it"),
-            Error::NoPoint(_) => f.write_str("this node no longer has the state at that time"),
-            Error::Interrupted => {
-                f.write_str("the transfer was interrupted, and is continued later")
-            }
-            Error::Superseded => {
-                f.write_str("the application has moved, or another restore has begun: try again")
-            }
-        }
-    }
-}
-
-impl core::error::Error for Error {}
 
 /// The files of one replica. A missing file is like an empty one.
 ///

@@ -155,7 +155,8 @@ async fn an_etcd_client_shares_keys_with_the_command_line() {
         until(line, || quorate(line).output().unwrap(), |output| output.status.success()).await
     };
     let address = format!("127.0.0.1:{}", free_port(14_000) + 1);
-    let mut up = quorate(&format!("up --listen 127.0.0.1:0 --http off --etcd {address}"));
+    let mut up =
+        quorate(&format!("up --listen 127.0.0.1:0 --http off --etcd {address} --etcd-auth none"));
     let _node = Running(up.stdout(Stdio::null()).spawn().unwrap());
     let is_listening = || std::net::TcpStream::connect(&address).is_ok();
     until("the listener starts", is_listening, |is_listening| *is_listening).await;

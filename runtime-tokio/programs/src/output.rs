@@ -237,10 +237,6 @@ pub fn last_lines(folder: &Path, lines: usize) -> io::Result<ProgramOutput> {
     Ok(last)
 }
 
-/// The former name of [`ProgramOutput`].
-#[deprecated(note = "renamed to `ProgramOutput`")]
-pub type Said = ProgramOutput;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -265,6 +265,7 @@ impl Mirror {
         tokio::select! {
             () = stop.cancelled() => {}
             _ = self.owner.watch() => {}
+            _ = self.owner.inherit_mirrors() => {}
             _ = self.dispatch(questions, keeper) => {}
             _ = self.follow_keys() => {}
         }

@@ -422,15 +422,3 @@ impl Drop for ClusterWatch {
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
-
-/// The former name of [`SuspensionState`].
-#[deprecated(note = "renamed to `SuspensionState`")]
-pub use self::SuspensionState as Standing;
-
-/// The former name of [`WriteOptions`].
-#[deprecated(note = "renamed to `WriteOptions`")]
-pub type Given = WriteOptions;
-
-/// The former name of [`ClusterView`].
-#[deprecated(note = "renamed to `ClusterView`")]
-pub type Life = ClusterView;

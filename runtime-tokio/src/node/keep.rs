@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
-use quorate_mesh::handshake::feature;
 use quorate_mesh::ticket::Ticket;
 use quorate_mirror::audit::EntryPosition;
 use quorate_node::{Command, Config, Contact, Node as Machine};
@@ -213,14 +212,30 @@ impl Node {
         Ok(false)
     }
 
-    /// Returns the connected mirrors that may still serve an expelled key, each with whether it runs
-    /// a version that cannot learn of expulsions.
+    /// Returns whether this main store's `mirror` must not get the secondary store of `other`, although
+    /// `selection` includes it. The owner of an encrypted main store has agreed only to the plaintext
+    /// of the stores that are named there, or that have admitted the mirror.
     #[doc(hidden)]
-    pub async fn mirrors_missing_expulsions(&self) -> Result<Vec<(NodeId, bool)>, NodeError> {
-        let read = |machine: &Machine| {
-            let mirrors = machine.mirrors_missing_expulsions();
-            mirrors.map(|it| (it, !machine.peer_supports(it, feature::EXPULSIONS))).collect()
+    pub async fn withholds(
+        &self,
+        other: &Node,
+        mirror: NodeId,
+        selection: &quorate_mirror::Selection,
+    ) -> Result<bool, NodeError> {
+        let read = move |machine: &Machine| {
+            let store = machine.store()?;
+            Some((store.founding().store(), store.membership().may_hold(&mirror)))
         };
+        let is_agreed = (other.query(read).await?).is_some_and(|(store, is_admitted)| {
+            is_admitted || selection.named.contains_key(&store)
+        });
+        Ok(!is_agreed && self.sealing().await?.is_some() && other.has_plaintext().await?)
+    }
+
+    /// Returns the connected mirrors that may still serve an expelled key.
+    #[doc(hidden)]
+    pub async fn mirrors_missing_expulsions(&self) -> Result<Vec<NodeId>, NodeError> {
+        let read = |machine: &Machine| machine.mirrors_missing_expulsions().collect();
         Ok(self.query(read).await?)
     }
 

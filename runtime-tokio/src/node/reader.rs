@@ -16,6 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
 use quorate_store::bookmark::{Bookmark, Change, Lost, ReadPosition, changes, changes_since};
 use quorate_store::hash::Hash;
 use quorate_store::store::Store;
@@ -34,8 +35,6 @@ const PAGE: usize = 64;
 /// Time that a node waits for entries that a resuming reader has already seen on another node.
 /// After that, the reader restarts with a full listing.
 pub const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
-/// The alphabet for positions in text form: URL-safe base64 (RFC 4648, section 5).
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The bookmark from which a reader can resume. Its text form is a single token that is safe in an
 /// HTTP header and a URL.
@@ -445,15 +444,7 @@ impl Reader {
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = postcard::to_vec(self).map_err(|_| fmt::Error)?;
-        let digit = |bits: u32| char::from(DIGITS[bits as usize & 63]);
-        for part in bytes.chunks(3) {
-            let bits = part.iter().fold(0, |bits, byte| bits << 8 | u32::from(*byte));
-            let bits = bits << (8 * (3 - part.len()));
-            for at in 0..=part.len() {
-                write!(f, "{}", digit(bits >> (18 - 6 * at)))?;
-            }
-        }
-        Ok(())
+        BASE64URL_NOPAD.encode_write(&bytes, f)
     }
 }
 
@@ -461,17 +452,7 @@ impl FromStr for Position {
     type Err = NoPosition;
 
     fn from_str(text: &str) -> Result<Position, NoPosition> {
-        let mut bytes = Vec::with_capacity(text.len() * 3 / 4);
-        for part in text.as_bytes().chunks(4) {
-            let mut bits = 0;
-            for digit in part {
-                let value =
-                    DIGITS.iter().position(|candidate| candidate == digit).ok_or(NoPosition)?;
-                bits = bits << 6 | value as u32;
-            }
-            let [_, all @ ..] = (bits << (6 * (4 - part.len()))).to_be_bytes();
-            bytes.extend(&all[..part.len() - 1]);
-        }
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| NoPosition)?;
         match postcard::take_from_bytes(&bytes) {
             Ok((position, [])) => Ok(position),
             _ => Err(NoPosition),

@@ -152,6 +152,10 @@ pub const CASUAL: &[&str] = &[
     "app owner shop key",
     "app logs shop",
     "app exec shop -- true",
+    "logs shop",
+    "exec shop -- true",
+    "rollback other",
+    "restore other --at 1h --yes",
     "app migrate shop -- true",
     "env list shop",
     "env get shop MODE",
@@ -243,7 +247,6 @@ const UNUSED: &[&str] = &[
     // They work on local files, without a node.
     "init",
     "app init",
-    "app import",
     "completions",
     "proof verify",
     "rollout keys",

@@ -26,7 +26,6 @@ class Guarded(Node):
     def __init__(self, binary: Path, data: Path) -> None:
         self.listeners = {name: free_address() for name in ("http", "etcd", "consul")}
         flags = ["--etcd", self.listeners["etcd"], "--consul", self.listeners["consul"], "--apps"]
-        flags += ["--etcd-auth", "token"]
         super().__init__(binary, data, *flags, http=self.listeners["http"])
 
     def open(self, wrapper: Sequence[str] = ()) -> None:

@@ -110,15 +110,6 @@ class Pauses(Case):
         self.assertFalse(self.till.succeeds("backup", "delete", BUCKET, "--id", "1"))
         self.assertEqual(self.s3.names("locks/"), [])
 
-    def test_a_backup_says_that_it_waits_for_the_prune_of_an_earlier_version(self) -> None:
-        self.s3.objects["locks/collect-00c0ffee"] = (b"", self.s3.now)
-        waiting = self.begin("create", BUCKET)
-        assert waiting.stderr
-        self.assertIn("waiting for an earlier version", waiting.stderr.readline())
-        self.assertEqual(self.s3.names("chunks/"), [])
-        self.s3.expire_locks()
-        self.assertEqual(waiting.wait(TIMEOUT_S), 0)
-
     @unittest.skipUnless(PREVIOUS, "QUORATE_PREVIOUS is not set")
     def test_the_last_release_shares_a_repository(self) -> None:
         self.back_up_beside_a_killed_prune()

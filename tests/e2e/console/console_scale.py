@@ -41,7 +41,7 @@ def start_nodes(stack: ExitStack, binary: Path, home: Path, count: int, keys: in
     etcd = free_address()
     nodes: dict[str, Node] = {}
     for number in range(count):
-        flags = ["--apps", *(["--etcd", etcd] if number == 0 else [])]
+        flags = ["--apps", *(["--etcd", etcd, "--etcd-auth", "none"] if number == 0 else [])]
         node = Node(binary, home / f"n{number}", *flags, listen=free_address(), http=free_address())
         node.timeout_s = TIMEOUT_S
         nodes[node.data.name] = stack.enter_context(node).start()

@@ -114,7 +114,8 @@ class Storage(Case):
 
     def test_a_refused_write_raises_nospace_on_every_member(self) -> None:
         addresses = [free_address() for _ in range(2)]
-        nodes = [self.node(name, "--etcd", address) for name, address in zip("ab", addresses, strict=True)]
+        pairs = zip("ab", addresses, strict=True)
+        nodes = [self.node(name, "--etcd", address, "--etcd-auth", "none") for name, address in pairs]
         form_cluster(nodes)
         nodes[0].run("reg", "limits", "--quota", "1MiB")
         nodes[0].run("reg", "put", "first", "-", input="x" * 600_000)

@@ -166,7 +166,7 @@ class Mishaps(ServersCase):
         (servers.laptop / "notes.toml").write_text(NOTES)
         self.quorate("deploy")
         self.quorate("app", "exec", "notes", "--", "sh", "-c", "echo kept >/srv/notes/a; sync /srv/notes/a")
-        self.interrupt(b"root@s2: it is a voter", "setup", "root@s2", "root@s3")
+        self.interrupt(b"root@s2: it has joined", "setup", "root@s2", "root@s3")
         self.assertIn("has 3 servers", self.quorate("setup", "root@s2", "root@s3"))
         self.settle("notes", 2)
         self.assertIn("each fsync needs 2 replicas", self.quorate("app", "status", "notes"))

@@ -38,7 +38,7 @@ volumes: {data: }
 """
 # These need no node, so they ignore a context.
 WITHOUT_NODE = (
-    *("app import", "app init", "backup delete", "backup list", "backup verify", "completions", "context", "demo"),
+    *("app init", "backup delete", "backup list", "backup verify", "completions", "context", "demo"),
     *("etcd", "proof verify", "rollout keys", "rollout verify", "server", "setup", "sim"),
 )
 

@@ -101,6 +101,8 @@ class Server(Process):
 
 class Node(quorate_harness.Node):
     serves_etcd = True
+    # Like the etcd with which it is compared. Otherwise it has the default, and needs a credential.
+    is_open = True
 
     def __init__(self, directory):
         self.port = free_port()
@@ -109,7 +111,8 @@ class Node(quorate_harness.Node):
         super().__init__(BINARY, directory, listen=f"127.0.0.1:{self.peer_port}", http="off")
 
     def up_command(self, subcommand="up"):
-        etcd = ["--etcd", f"127.0.0.1:{self.port}"] if self.serves_etcd else []
+        auth = ["--etcd-auth", "none"] if self.is_open else []
+        etcd = ["--etcd", f"127.0.0.1:{self.port}", *auth] if self.serves_etcd else []
         return [*super().up_command(subcommand), *etcd]
 
     def gateway(self, token=None):

@@ -35,6 +35,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("installed",      Nightly, Static, install::and_run,       ""),
     suite("clients",        Nightly, Timing, clients::packages,      "BINARY"),
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
+    suite("isolation",      Nightly, Timing, e2e::isolation,         "BINARY [--engine podman]"),
     suite("promises",       Nightly, Timing, e2e::promises,          "BINARY [-k PATTERN]"),
     suite("console",        Nightly, Timing, e2e::console,           "BINARY [NAME...]"),
     suite("ingress",        Nightly, Timing, e2e::ingress,           "BINARY [NAME...]"),

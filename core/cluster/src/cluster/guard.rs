@@ -15,40 +15,29 @@
 //! The application can therefore be required to send heartbeats at an interval of its choice. If it
 //! misses one, renewals stop, and the lock passes to the next candidate when the lease expires.
 
-use core::fmt;
-
 use quorate_machine::Time;
 
 use crate::log::DRIFT_PERCENT;
 
 /// The reason why a holder lost its lease or lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum Loss {
     /// No renewal was acknowledged in time.
+    #[error("the lease was not renewed in time")]
     Expired,
     /// The application missed its heartbeat.
+    #[error("the application missed its heartbeat")]
     Zombie,
     /// The holder released it voluntarily.
+    #[error("the holder released it")]
     Released,
     /// The holder was requested to step down.
+    #[error("the holder was asked to step down")]
     SteppedDown,
     /// The log shows that the lease has ended, or that the lock has another holder.
+    #[error("the lease has ended")]
     Taken,
 }
-
-impl fmt::Display for Loss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Loss::Expired => "the lease was not renewed in time",
-            Loss::Zombie => "the application missed its heartbeat",
-            Loss::Released => "the holder released it",
-            Loss::SteppedDown => "the holder was asked to step down",
-            Loss::Taken => "the lease has ended",
-        })
-    }
-}
-
-impl core::error::Error for Loss {}
 
 /// The holder's local view of a lease.
 ///

@@ -1,7 +1,6 @@
 //! Frame encoding and protocol violations of a multiplexed connection.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::StreamId;
 
@@ -19,45 +18,26 @@ pub(super) const MARK: u8 = 9;
 pub(super) const ECHO: u8 = 10;
 
 /// A protocol violation by the peer, after which the connection must be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// The peer sent a frame of an unknown kind.
+    #[error("the peer sent a frame of unknown kind {0}")]
     Unknown(u8),
     /// The peer used a stream that was never opened, or opened one with an invalid id.
+    #[error(
+        "the peer sent a frame for stream {0}, which was not opened or was opened out of order"
+    )]
     Stray(StreamId),
     /// The peer wrote beyond its credit, or after the end of the stream.
+    #[error("the peer sent data on stream {0} beyond its credit or after its end")]
     Beyond(StreamId),
     /// The peer provokes more replies than it reads.
+    #[error("the peer sends frames without reading the replies")]
     Deaf,
     /// The unread data of all streams exceeds the connection's limit.
+    #[error("the peer sent more unread data than the connection allows")]
     Flood,
 }
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Violation::Unknown(kind) => write!(f, "the peer sent a frame of unknown kind {kind}"),
-            Violation::Stray(stream) => {
-                write!(
-                    f,
-                    "the peer sent a frame for stream {stream}, which was not opened or was opened out of order"
-                )
-            }
-            Violation::Beyond(stream) => {
-                write!(
-                    f,
-                    "the peer sent data on stream {stream} beyond its credit or after its end"
-                )
-            }
-            Violation::Deaf => f.write_str("the peer sends frames without reading the replies"),
-            Violation::Flood => {
-                f.write_str("the peer sent more unread data than the connection allows")
-            }
-        }
-    }
-}
-
-impl core::error::Error for Violation {}
 
 /// Appends a frame's kind and stream id.
 pub(super) fn head(out: &mut Vec<u8>, kind: u8, id: StreamId) {

@@ -219,39 +219,30 @@ pub(crate) fn renumbered(
 }
 
 /// The reason why a snapshot was rejected. The store is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
 pub enum SnapshotError {
     /// The snapshot contains an entry that is not valid for its checkpoint.
+    #[error("it contains an entry that is not valid for its checkpoint")]
     Malformed,
     /// The snapshot is larger than its checkpoint declares.
+    #[error("it is larger than its signed checkpoint declares")]
     TooMuch,
     /// The snapshot ended before all entries had arrived.
+    #[error("it is cut short")]
     CutShort,
     /// The snapshot's entries do not match the signed root.
+    #[error("its contents do not match what the members signed")]
     WrongRoot,
     /// A required signature of the checkpoint is missing.
+    #[error("not all members have signed its checkpoint")]
     NotStable,
     /// The snapshot omits membership statements that this node knows.
+    #[error("it omits membership changes that this node knows")]
     OmitsMembers,
     /// The peer stopped sending the snapshot.
+    #[error("the peer stopped sending it")]
     Silent,
 }
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            SnapshotError::Malformed => "it contains an entry that is not valid for its checkpoint",
-            SnapshotError::TooMuch => "it is larger than its signed checkpoint declares",
-            SnapshotError::CutShort => "it is cut short",
-            SnapshotError::WrongRoot => "its contents do not match what the members signed",
-            SnapshotError::NotStable => "not all members have signed its checkpoint",
-            SnapshotError::OmitsMembers => "it omits membership changes that this node knows",
-            SnapshotError::Silent => "the peer stopped sending it",
-        })
-    }
-}
-
-impl core::error::Error for SnapshotError {}
 
 /// The reason why a snapshot imported from a file was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -85,8 +85,7 @@ tagged! { "request"
             key: Blob,
         },
         /// Stores the blob that follows this request. The blob is sent in pieces, each preceded by
-        /// its length as a little-endian `u32`, and ends with an empty piece. Older nodes support
-        /// neither this request nor `GetLong`. If `key` names an artifact, the node encrypts it.
+        /// its length as a little-endian `u32`, and ends with an empty piece. If `key` names an artifact, the node encrypts it.
         PutLong {
             key: Blob,
         },
@@ -105,11 +104,10 @@ tagged! { "request"
             from: Option<Blob>,
             to: Option<Blob>,
             limit: Option<u64>,
-            /// Whether to reply with [`Reply::Lines`]. Older nodes do not support this field.
+            /// Whether to reply with [`Reply::Lines`].
             #[serde(default, skip_serializing_if = "Not::not")]
             lines: bool,
-            /// Whether to format the lines for people rather than as JSON. Older nodes do not
-            /// support this field.
+            /// Whether to format the lines for people rather than as JSON.
             #[serde(default, skip_serializing_if = "Not::not")]
             plain: bool,
         },
@@ -141,7 +139,7 @@ tagged! { "request"
             add: Vec<Blob>,
             remove: Vec<Blob>,
         },
-        /// Makes all of the changes in one entry, or none. Older nodes do not support this request.
+        /// Makes all of the changes in one entry, or none.
         Batch {
             changes: Vec<BatchChange>,
         },
@@ -160,7 +158,7 @@ tagged! { "request"
             keep_going: bool,
         },
         /// Imports a [page](quorate_bulk::page) of rows, which follows this request and is `bytes`
-        /// long. Older nodes do not support this request.
+        /// long.
         ImportPage {
             bytes: usize,
             #[serde(skip)]
@@ -174,6 +172,9 @@ tagged! { "request"
             node: String,
             #[serde(default)]
             mirror: bool,
+            /// Whether a mirror may get data that is not encrypted.
+            #[serde(default, skip_serializing_if = "Not::not")]
+            plaintext: bool,
         },
         Join {
             ticket: String,
@@ -201,8 +202,7 @@ tagged! { "request"
         /// A no-op that checks whether the node is responding.
         Ping,
         Status {
-            /// Whether to omit the statistics that require scanning every key. Older nodes do not
-            /// support this field.
+            /// Whether to omit the statistics that require scanning every key.
             #[serde(default, skip_serializing_if = "Not::not")]
             quick: bool,
         },
@@ -210,8 +210,7 @@ tagged! { "request"
         Doctor {
             trust_disk: bool,
         },
-        /// Verifies and repairs all files now. Requires a running node. Older nodes do not support
-        /// this request.
+        /// Verifies and repairs all files now. Requires a running node.
         Scrub {
             /// From when on repairs are reported; by default, from the start of the pass.
             #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -258,15 +257,15 @@ tagged! { "request"
         JoinToken {
             ask: JoinTokenAsk,
         },
-        /// A request about nodes' keys. Older nodes do not support it.
+        /// A request about nodes' keys.
         Key {
             ask: KeyAsk,
         },
-        /// Reads the audit log. Older nodes do not support this request.
+        /// Reads the audit log.
         Audit {
             query: Box<AuditQuery>,
         },
-        /// Signs the store's Merkle root. Older nodes support neither this request nor `Prove`.
+        /// Signs the store's Merkle root.
         Root {
             /// Whether to also write the signed root to the store.
             #[serde(default)]
@@ -326,8 +325,10 @@ impl Request {
             | Request::ImportPage { dry_run: false, .. } => store_write(),
             Request::Snapshot { ask } => ask.properties(),
             Request::Event { ask } => ask.properties().online(),
-            Request::Invite { node, mirror: false } => store_write().audited("invite", node),
-            Request::Invite { node, mirror: true } => store_write().audited("invite mirror", node),
+            Request::Invite { node, mirror: false, .. } => store_write().audited("invite", node),
+            Request::Invite { node, mirror: true, .. } => {
+                store_write().audited("invite mirror", node)
+            }
             Request::Root { publish: true } => {
                 store_write().audited_frequent("publish root", String::new())
             }

@@ -10,7 +10,7 @@ use quorate_core::apps::words::{Label, Name};
 
 use super::app::volume::{VolumeCommand, absolute};
 use super::app::{
-    APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, print, wrap_request,
+    APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, init, print, wrap_request,
 };
 use super::ask::{ask, success};
 use super::everyday::{self, EverydayCommand};
@@ -26,8 +26,6 @@ use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
 pub(super) enum AppCommand {
     /// Write a short, commented definition for a command, to review and then apply
     Init(init::Init),
-    /// Convert a Compose file into separate definitions; `quorate deploy` runs it unchanged instead
-    Import(import::Import),
     /// Create or update an application from a TOML definition
     #[command(after_help = APPLY_HELP)]
     Apply {
@@ -219,7 +217,6 @@ pub(super) async fn run(
     }
     let request = match command {
         AppCommand::Init(init) => return init::run(&init, out).map(success),
-        AppCommand::Import(import) => return import::run(&import, out).map(success),
         AppCommand::Apply { file, wait, without } => {
             return deploy::apply(data, &file, without, wait, out).await.map(success);
         }

@@ -256,6 +256,9 @@ pub(super) enum Command {
         /// Admit the node as a mirror, which replicates and serves the store but cannot write
         #[arg(long)]
         mirror: bool,
+        /// Let the mirror read the store, or the earlier writes, that are not encrypted
+        #[arg(long, requires = "mirror")]
+        plaintext: bool,
     },
     /// Join a mesh with an invitation ticket
     Join {
@@ -558,7 +561,7 @@ pub(super) async fn run(
             Request::SetRemove { key: blob(key), member: blob(member) }
         }
         Command::Batch { changes } => batch::request(changes)?,
-        Command::Invite { node, mirror } => Request::Invite { node, mirror },
+        Command::Invite { node, mirror, plaintext } => Request::Invite { node, mirror, plaintext },
         Command::Join { ticket } => Request::Join { ticket: ticket.concat() },
         Command::Remove { node, leave } => Request::Remove { node, leave },
         Command::Sync { node, wait } => Request::Sync { node, limit_ms: wait.as_millis() as u64 },

@@ -11,7 +11,6 @@ use super::health;
 use super::output::{Output, note, stdout_closed};
 use super::text::{has_id, show_names};
 use quorate_control::protocol::cluster::Ask;
-use quorate_control::protocol::event::EventAsk;
 use quorate_control::protocol::{CheckDoc, Code, Failure, NameAsk, Reply, Request};
 use quorate_control::session::Session;
 
@@ -82,7 +81,7 @@ async fn exchange(data: &Path, mut request: Request, output: &mut Output) -> Res
     let mut session = opened?;
     let names = !output.is_json() && shows_ids(&request);
     if names {
-        load_aliases(data, &mut session).await?;
+        load_aliases(&mut session).await?;
     }
     let result = match consent(&mut session, &mut request).await {
         Ok(()) => show(&mut session, request, limit, output).await,
@@ -94,7 +93,7 @@ async fn exchange(data: &Path, mut request: Request, output: &mut Output) -> Res
         && has_id(&why.message)
     {
         // Best effort: the error is reported even if the aliases cannot be loaded.
-        let _ = load_aliases(data, &mut session).await;
+        let _ = load_aliases(&mut session).await;
     }
     let closed = session.close().await;
     result.and(closed)
@@ -121,9 +120,9 @@ fn shows_ids(request: &Request) -> bool {
     }
 }
 
-/// Loads the node's aliases so that they are printed next to ids. An older node, which may still be
-/// running during a package upgrade, does not support the request and closes the connection.
-pub(super) async fn load_aliases(data: &Path, session: &mut Session) -> Result<(), Failure> {
+/// Loads the node's aliases so that they are printed next to ids. Only an unreachable node is an error,
+/// since ids can be printed without them.
+pub(super) async fn load_aliases(session: &mut Session) -> Result<(), Failure> {
     session.ask(Request::Names { ask: NameAsk::List }).await?;
     let mut names = Vec::new();
     loop {
@@ -132,12 +131,7 @@ pub(super) async fn load_aliases(data: &Path, session: &mut Session) -> Result<(
             Ok(Some(_)) => {}
             Ok(None) => break,
             Err(failure) if failure.code == Code::Unreachable => return Err(failure),
-            Err(_) => {
-                if let Session::Remote(_) = session {
-                    *session = Session::open(data, true).await?;
-                }
-                return Ok(());
-            }
+            Err(_) => return Ok(()),
         }
     }
     show_names(names.into_iter());
@@ -155,40 +149,6 @@ pub(super) async fn show(
     if let Request::List { plain, .. } = &mut request {
         *plain = !output.is_json();
     }
-    let earlier = legacy_request(&request);
-    match (show_once(session, request, limit, output).await, earlier) {
-        (Err(failure), Some(request)) if failure.code == Code::Usage => {
-            session.reopen().await?;
-            show_once(session, request, limit, output).await
-        }
-        (result, _) => result,
-    }
-}
-
-/// Returns a request in the form that older nodes understand, since one may still be running
-/// during a package upgrade. Returns `None` if it has no other form.
-fn legacy_request(request: &Request) -> Option<Request> {
-    let has_other_form = |it: &&Request| {
-        matches!(
-            it,
-            Request::List { .. } | Request::Event { ask: EventAsk::Publish { app: Some(_), .. } }
-        )
-    };
-    let mut request = Some(request).filter(has_other_form)?.clone();
-    match &mut request {
-        Request::List { lines, plain, .. } => (*lines, *plain) = (false, false),
-        Request::Event { ask: EventAsk::Publish { app, .. } } => *app = None,
-        _ => {}
-    }
-    Some(request)
-}
-
-async fn show_once(
-    session: &mut Session,
-    request: Request,
-    limit: Option<Duration>,
-    output: &mut Output,
-) -> Result<(), Failure> {
     output.begin(&request);
     let sent = within(limit, session.ask(request)).await;
     sent.map_err(|late| session.explained(late))?;

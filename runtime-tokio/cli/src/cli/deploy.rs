@@ -1,5 +1,6 @@
 //! `quorate deploy` and `app apply`, which upload the artifact first, and `app restore --before-release`.
 
+pub(super) mod directory;
 pub(super) mod env;
 mod origin;
 pub(super) mod print;
@@ -191,7 +192,7 @@ async fn stream(
 ) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
     if !out.is_json() {
-        load_aliases(data, &mut session).await?;
+        load_aliases(&mut session).await?;
     }
     session.ask(wrap_request(request)).await?;
     while let Some(reply) = session.next().await? {

@@ -341,6 +341,13 @@ async fn store_dir(data: PathBuf, name: &str, command: &Command) -> Result<PathB
 /// Returns the node's data directory: `--data`, `QUORATE_DATA`, or the user's default data
 /// directory.
 fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
+    let is_of_node = global.data == std::env::var_os("QUORATE_DATA").map(Into::into);
+    if is_of_node && quorate_app_host::own_user::is_current() {
+        return Err(Failure::refused(
+            "an application cannot control its node: use the HTTP API at QUORATE_URL with \
+             QUORATE_ACCESS_TOKEN, or set `user = \"root\"` in its definition",
+        ));
+    }
     if let Some(data) = &global.data {
         if data.starts_with("~") && !data.exists() {
             let message = format!(

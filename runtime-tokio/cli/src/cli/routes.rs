@@ -7,7 +7,7 @@ use super::args::Cli;
 use super::everyday::EverydayCommand;
 
 /// The commands that start a node or a mount, or work on files, keys and backup locations without one.
-const LOCAL: &str = "up, etcd, mirror serve, dev, demo, init, config, shell, sim, setup, server, context, console, completions, app init, app import, mount, \
+const LOCAL: &str = "up, etcd, mirror serve, dev, demo, init, config, shell, sim, setup, server, context, console, completions, app init, mount, \
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
     rollout rollback, rollout publish, rollout verify, proof verify, key protect, reg import";
 

@@ -102,6 +102,10 @@ pub(super) fn resolve(global: &mut Global, command: &Command) -> Result<(), Fail
         _ if cfg!(madsim) || global.data.is_some() && !has_flag => None,
         _ => contexts::select(global.context.as_ref(), global.server.as_ref())?,
     };
+    // Only `setup` records the nodes of a context's servers.
+    if target.iter().flat_map(|it| &it.context.servers).any(|it| it.node.is_some()) {
+        super::wording::use_servers();
+    }
     let has_one_server = target.as_ref().map(|it| it.context.servers.len() == 1);
     match (scope, has_one_server.or(link::current().map(link::Link::has_one_server))) {
         (Scope::NodeFiles, Some(_)) => Err(Failure::refused(

@@ -74,15 +74,13 @@ pub mod guard {
 
 pub mod output {
     //! The stored output of programs.
-    #[expect(deprecated, reason = "`Said` was released")]
-    pub use quorate_programs::output::{MAX_BYTES, ProgramOutput, Said, last_lines};
+    pub use quorate_programs::output::{MAX_BYTES, ProgramOutput, last_lines};
 }
 
 pub mod zones {
     //! Links to the other clusters that share an application.
-    #[expect(deprecated, reason = "`Pass` was released")]
     pub use quorate_replica_host::zones::{
-        Met, Pass, STOPPED_THERE, VOID_TICKET, ZoneTicket, is_reachable,
+        Met, STOPPED_THERE, VOID_TICKET, ZoneTicket, is_reachable,
     };
 }
 
@@ -239,7 +237,3 @@ impl RunningApps {
         }
     }
 }
-
-/// The former name of [`RestoreError`].
-#[deprecated(note = "renamed to `RestoreError`")]
-pub use self::RestoreError as Lacking;

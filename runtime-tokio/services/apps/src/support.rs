@@ -2,25 +2,21 @@
 
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{
-    DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
-};
-use quorate_core::apps::settings::{COMMANDS, HOST_NAMES};
-use quorate_core::apps::{commit_gate, deploy, image, stack, volumes};
+use quorate_core::apps::record::{FEATURES, encode, features_key};
+use quorate_core::apps::{commit_gate, deploy, stack, volumes};
+use quorate_core::apps::{confinement, own_user};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE];
-    let mut features = Vec::from(known.map(str::to_owned));
-    features.extend([deploy::FEATURE, image::FEATURE, stack::FEATURE].map(str::to_owned));
-    features.extend([COMMANDS, quorate_core::apps::ingress::FEATURE].map(str::to_owned));
+    let mut features = Vec::from(FEATURES.map(str::to_owned));
     features.extend([stack::plan::FEATURE, volumes::FILE_REPLIES].map(str::to_owned));
     features.push(quorate_core::apps::artifact::ENCRYPTION.to_owned());
-    features.push(quorate_core::apps::history::FEATURE.to_owned());
     features.push(quorate_core::apps::release::undo::FEATURE.to_owned());
     features.push(quorate_core::apps::sealed_env::FEATURE.to_owned());
+    features.extend([confinement::FEATURE, own_user::FEATURE].map(str::to_owned));
+    features.extend(quorate_programs::own_user::is_offered().then(|| own_user::CREATES.to_owned()));
     // A simulation must not depend on the machine that runs it.
     if !cfg!(madsim) {
         let unsupported = quorate_volume_host::check_support().err();
@@ -58,7 +54,7 @@ pub fn check_platform(definition: &Definition) -> Result<(), String> {
         _ if !definition.address.is_empty() => "a virtual IP",
         _ if !definition.job.is_empty() => "`job`",
         _ if !definition.release.is_empty() => "`release`",
-        _ if definition.user.is_some() => "`user`",
+        _ if definition.user.as_deref().is_some_and(|it| own_user::id_of(it).is_none()) => "`user`",
         _ if definition.hostname.is_some() => "`hostname`",
         _ if !definition.limits.is_empty() => "`limits`",
         Backend::Unit(_) => "a systemd unit",

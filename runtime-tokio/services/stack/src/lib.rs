@@ -16,6 +16,7 @@
 //! | [`shipment`], `databases`, `rules` | select the files that a deploy uploads |
 //! | `planning`, `migrate` | list its mounts for the plan; read what 0.3.0 has stored |
 //! | `project`, `encoding`, `model` | the project as it is stored, and access to its JSON |
+//! | `volume_names` | finds a volume or a container's path in the stack's volume |
 //! | `release` | the services that run beside a release command |
 //! | `machine` | what a project needs of its machine, and its names on the engine |
 //! | `render`, `export` | the Compose file for a node, and the one for plain Compose |
@@ -67,6 +68,7 @@ mod templates;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod volume_names;
 
 pub use assignment::Stored;
 pub use checkout::Checkout;
@@ -86,3 +88,4 @@ pub use render::{
     Image, LEASE_DIRECTORY, LEASE_LINK, RESTART_LABEL, Rendered, STACK_LABEL, Site, VERSION_LABEL,
 };
 pub use settings::Options;
+pub use volume_names::{LocateError, locate, volume_names};

@@ -114,7 +114,3 @@ pub(crate) enum FetchResponse {
 pub(crate) fn is_blob_sized(change: &Change) -> bool {
     matches!(change, Change::Put { value, .. } if value.len() as u64 > GROUP_BYTES)
 }
-
-/// The former name of [`BlobRetention`].
-#[deprecated(note = "renamed to `BlobRetention`")]
-pub type Keeping = BlobRetention;

@@ -432,14 +432,6 @@ pub(crate) fn read_for_peer(blob_store: &BlobStore, content: &Hash, part: Part) 
     }
 }
 
-/// The former name of [`BlobStore`].
-#[deprecated(note = "renamed to `BlobStore`")]
-pub type Shelf = BlobStore;
-
-/// The former name of [`StoredBlob`].
-#[deprecated(note = "renamed to `StoredBlob`")]
-pub type Kept = StoredBlob;
-
 #[cfg(test)]
 mod tests {
     use std::fs::OpenOptions;

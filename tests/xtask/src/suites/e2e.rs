@@ -187,6 +187,19 @@ pub(crate) fn stacks(cx: &Context) -> Result {
     Ok(campaign().args(["--kills", "5", "--engine", "podman", "--stacks", "gallery"]).run()?)
 }
 
+/// What programs, containers and other users can reach, and where planted secrets end up.
+pub(crate) fn isolation(cx: &Context) -> Result {
+    tools::require(tools::is_root(cx), "only root can create the machines")?;
+    let programs = ["ip", "curl", "iptables", "dockerd", "runc", "busybox"];
+    tools::programs(cx, &programs, "iproute2 curl iptables docker.io runc busybox-static")?;
+    add_compose(cx)?;
+
+    let binary = cx.binary()?;
+    let options = &cx.input.args;
+    cmd!(cx.sh, "python3 tests/e2e/access/access_callers.py {binary} {options...}").run()?;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/access/access_secrets.py {binary} {options...}").run()?)
+}
+
 /// `quorate setup` and remote commands, on hosts that boot systemd and `sshd`.
 pub(crate) fn servers(cx: &Context) -> Result {
     const DEBIAN: &str = "busybox-static chromium docker.io iproute2 iptables nodejs openssh-server openssl pebble sudo systemd";

@@ -89,7 +89,7 @@ impl Apps<'_> {
         self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
     }
 
-    /// Checks a new definition by itself, and replaces the names of nodes with their IDs.
+    /// Checks a new definition by itself, replaces the names of nodes with their IDs, and chooses its user.
     pub(super) async fn validate(&self, definition: &mut Definition) -> Result<(), Failure> {
         definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
         definition.snapshots.iter().try_for_each(|it| check_no_credentials(&it.to))?;
@@ -106,6 +106,8 @@ impl Apps<'_> {
             *node = resolve_target(&self.hosted.node, node).await?.to_string();
         }
         definition.job.values().try_for_each(check_zone).map_err(refused)?;
+        let (view, creates_here) = (self.view().await?, quorate_app_host::own_user::is_offered());
+        quorate_core::apps::own_user::assign(&view, definition, creates_here).map_err(refused)?;
         self.check_secrets(definition).await
     }
 

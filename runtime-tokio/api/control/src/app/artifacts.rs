@@ -3,8 +3,8 @@
 use quorate_app_host::instances::{Instances, Refusal};
 use quorate_app_host::secrets::artifacts::ArtifactStore;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::Kind;
 pub(super) use quorate_core::apps::deploy::eligible_nodes;
-use quorate_core::apps::deploy::{FEATURE, Kind};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
@@ -27,8 +27,7 @@ impl Apps<'_> {
         // Pinning has just provided any other image. An earlier one may have been deleted by hand.
         let has_old_image = kind == Kind::Rollback
             && definition.image.is_some()
-            && view.app(name).is_some_and(|app| app.definition.image != definition.image)
-            && view.lacking(FEATURE).next().is_none();
+            && view.app(name).is_some_and(|app| app.definition.image != definition.image);
         let needs_staging = has_old_image || definition.needs_staging(view.app(name));
         let had_namespaces = view.app(name).is_some_and(|app| app.definition.needs_namespaces());
         let needs_trial = definition.needs_namespaces() && !had_namespaces;

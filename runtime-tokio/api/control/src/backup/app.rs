@@ -169,7 +169,7 @@ pub(super) async fn restore(
     let view = registry.view().await.map_err(failed)?;
     check_paths(&view, &saved)?;
     // Unlike `app apply`, a restore does not wait for unreachable members: they may be why it is needed.
-    saved.definition.check_readable(&view, &[]).map_err(|why| refused(why.to_string()))?;
+    saved.definition.check_supported(&view, &[]).map_err(|why| refused(why.to_string()))?;
     let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
     todo.extend(check_artifact(hosted, &saved, &secrets, is_serving).await?);
     todo.extend(missing_secrets(hosted, &saved, is_serving).await?);

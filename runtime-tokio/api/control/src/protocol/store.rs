@@ -15,8 +15,7 @@ tagged! { "store"
         Prune {
             dry_run: bool,
             absent_after_ms: Option<u64>,
-            /// Prune only entries older than this, in milliseconds. Older nodes do not support this
-            /// field.
+            /// Prune only entries older than this, in milliseconds.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             older_than_ms: Option<u64>,
         },

@@ -11,14 +11,13 @@ use quorate_app_host::instances::exec::PIECE_BYTES;
 use quorate_app_host::terminal::encode_keys;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::ServiceAsk;
-use quorate_control::protocol::{Blob, Code, Failure, OUTDATED, Reply};
+use quorate_control::protocol::{Blob, Code, Failure, Reply};
 use quorate_control::session::{Session, ended};
 use quorate_core::apps::words::Name;
 use quorate_platform::sys;
 use tokio::task::spawn_blocking;
 
 use super::wrap_request;
-use crate::cli::output::note;
 use crate::cli::remote::link;
 use terminal::RawTerminal;
 
@@ -65,18 +64,11 @@ pub(in crate::cli) async fn migrate(
 
 /// Returns the command's own exit code.
 pub(in crate::cli) async fn run(data: &Path, name: Name, exec: Exec) -> Result<ExitCode, Failure> {
-    if !exec.no_terminal && terminal::is_present() {
-        let Exec { on: node, service, command: run, .. } = exec.clone();
-        let name = name.clone();
-        match execute(data, AppAsk::ExecInTerminal { name, run, node, service }).await {
-            Err(failure) if failure.detail.contains_key(OUTDATED) => {
-                note("note: the command has no terminal, because the node has an older version");
-            }
-            result => return result,
-        }
-    }
-    let Exec { on: node, service, command: run, .. } = exec;
+    let Exec { on: node, service, command: run, no_terminal, .. } = exec;
     let request = match service {
+        _ if !no_terminal && terminal::is_present() => {
+            AppAsk::ExecInTerminal { name, run, node, service }
+        }
         Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
         None => AppAsk::Exec { name, run, node },
     };
