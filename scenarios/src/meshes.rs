@@ -61,7 +61,7 @@ use removals::{expelled_founder, invitations, joining, purge, removed_author, tw
 use slow::{long_snapshots, mirror_away, slow_logs};
 use writers::{counter_set, delete_in_partition, everybody, skewed_clocks, split_brain};
 
-pub(crate) static SCENARIOS: [Named; 97] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 96] = scenarios! { "mesh", Mesh;
     swarm "a mesh under all faults, chosen at random by the seed" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "sync requested", "watches", "disk suspected", "peer trusted", "peer reported alive", "address changed", "free space changed", "peer opened", "event: written", "event: notice", "event: dial"];
     mesh_pairs "every ordered pair of lies, operator actions and faults, with or without a restart in between" joined![DONE, &["acknowledged", "lied", "in sync"]];
     comings_and_goings "members invite, remove and leave at random during partitions, some with a clock that is ahead" ["ticket taken", "ticket refused: joined already", "refused by a peer", "entry parked", "chain cut", "event: joined"];

@@ -44,7 +44,6 @@ mod tests {
     use alloc::format;
     use alloc::string::{String, ToString};
 
-    use super::*;
     use crate::definition::Definition;
 
     const DATABASE: &str = r#""database":{"main":{"path":"a"}}"#;

@@ -2,7 +2,6 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_cluster::cluster::ClusterId;

@@ -70,7 +70,8 @@ pub fn locate(stack: &Stack, volume: Option<&str>, path: &str) -> Result<String,
     let by_name = |path: &str| {
         places.iter().find_map(|place| Some(format!("{place}{}", below(path, &name_of(place))?)))
     };
-    Ok(by_name(path).or_else(|| by_name(&format!("./{path}"))).unwrap_or_else(|| path.to_owned()))
+    let in_project = || by_name(&format!("./{path}")).filter(|_| !path.starts_with('/'));
+    Ok(by_name(path).or_else(in_project).unwrap_or_else(|| path.to_owned()))
 }
 
 /// Returns what the containers have at `path`, of the data at the place `within` or of all.

@@ -48,6 +48,8 @@ fn take_marks(items: &mut Vec<Item>) -> Result<Option<Incomplete>, Failure> {
 pub(super) struct SavedRegistry {
     /// Why the registry is incomplete. Manifests of earlier versions do not record this.
     pub(super) incomplete: Option<Incomplete>,
+    /// The cluster's feature level. A snapshot of one application has none.
+    pub(super) level: Option<u8>,
     pub(super) quota: Option<Quota>,
     pub(super) revision: u64,
     /// The user keys, which are restored unchanged.
@@ -71,6 +73,7 @@ impl SavedRegistry {
         let quota = level.as_ref().and_then(|item| item.value.get(1..)).filter(|it| !it.is_empty());
         let quota =
             quota.map(serde_json::from_slice).transpose().map_err(|_| malformed(LEVEL_KEY))?;
+        let level = level.and_then(|item| item.value.first().copied());
         let is_secret = |item: &mut Item| item.key.starts_with(super::secrets::SAVED.as_bytes());
         let secrets = items.extract_if(.., is_secret).collect();
         items.retain(|item| {
@@ -83,6 +86,6 @@ impl SavedRegistry {
             )));
         }
         let incomplete = take_marks(&mut items)?;
-        Ok(Some(SavedRegistry { incomplete, quota, revision, items, secrets, view }))
+        Ok(Some(SavedRegistry { incomplete, level, quota, revision, items, secrets, view }))
     }
 }

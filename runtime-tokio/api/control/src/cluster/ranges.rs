@@ -206,6 +206,5 @@ pub(super) async fn init_above(
         RestoreError::Cluster(error) => failed(me, None, error),
         error => Failure::refused(error.to_string()),
     })?;
-    super::upgrade::upgrade(cluster, me).await?;
     Ok(Answer::Made { cluster: id.to_string() })
 }

@@ -13,12 +13,12 @@ fn run_beside(shop: &Shop, node: &TestNode, args: &[&str]) -> Done {
 async fn everyday_commands_take_the_application_from_the_directory() {
     let (node, shop) = (alone(), Shop::new());
     let run = |args: &[&str]| run_beside(&shop, &node, args);
-    for version in ["one", "two", "three"] {
+    for version in ["one", "two"] {
         shop.file(&format!("echo version {version}; exec sleep 1000"), "");
         run(&["deploy"]).ok();
     }
 
-    node.until_shop("it has printed", |_| run(&["logs"]).out.contains("version three")).await;
+    node.until_shop("it has printed", |_| run(&["logs"]).out.contains("version two")).await;
     assert_eq!(run(&["logs"]).ok(), node.run(&["app", "logs", "shop"]).ok());
     let done = run(&["exec", "--", "sh", "-c", "echo $QUORATE_APP; exit 7"]);
     assert_eq!((done.code, &done.out[..]), (7, "shop\n"));
@@ -26,13 +26,13 @@ async fn everyday_commands_take_the_application_from_the_directory() {
     assert_eq!(restored, node.run(&["app", "restore", "shop", "--at", "1s"]).err);
 
     run(&["rollback", "--wait"]).ok();
-    assert!(node.run(&["app", "show", "shop"]).ok().contains("version two"));
-    run(&["rollback", "1", "--wait"]).ok();
     assert!(node.run(&["app", "show", "shop"]).ok().contains("version one"));
+    run(&["rollback", "2", "--wait"]).ok();
+    assert!(node.run(&["app", "show", "shop"]).ok().contains("version two"));
 }
 
-#[test]
-fn a_directory_with_no_application_or_with_several_needs_the_name() {
+#[tokio::test]
+async fn a_directory_with_no_application_or_with_several_needs_the_name() {
     let (node, shop) = (alone(), Shop::new());
     let run = |args: &[&str]| run_beside(&shop, &node, args);
     let staging = fs::read_to_string(shop.file("exec sleep 1000", "")).unwrap();
@@ -40,17 +40,19 @@ fn a_directory_with_no_application_or_with_several_needs_the_name() {
 
     let staging = staging.replace("name = \"shop\"", "name = \"staging\"");
     fs::write(shop.home.path().join("staging.toml"), staging).unwrap();
-    run(&["deploy", "shop.toml"]).ok();
-    run(&["deploy", "staging.toml"]).ok();
+    run(&["app", "apply", "shop.toml"]).ok();
+    run(&["app", "apply", "staging.toml"]).ok();
+    node.until_shop("both run", |it| it["state"] == "ready" && run(&["logs", "staging"]).code == 0)
+        .await;
     let refusal = run(&["restore", "--at", "1s", "--yes"]).refused(2);
     assert!(refusal.contains("(shop, staging)"), "{refusal}");
-    run(&["logs", "staging"]).ok();
 }
 
 #[tokio::test]
 async fn a_command_for_keys_points_to_the_one_for_the_application() {
     let (node, shop) = (alone(), Shop::new());
-    node.run(&["deploy", &shop.file("exec sleep 1000", "")]).ok();
+    node.run(&["app", "apply", &shop.file("exec sleep 1000", "")]).ok();
+    node.until_shop("it runs", |it| it["state"] == "ready").await;
     // These are for the main store under any condition.
     let run = |command: &str, word: &str| node.run(&["--store", "main", command, word]);
     for (command, code, counterpart) in [
