@@ -32,8 +32,8 @@ use crate::words::{Id, Mode, Name, Wrong};
 #[cfg(test)]
 mod tests;
 
-/// Returns the records that replace `app` and its last `update` when an operator applies
-/// `definition` at registry revision `revision`.
+/// Returns the records that replace `app` and its last `update` with `definition` at registry revision
+/// `revision`, if no deploy begins a trial for it.
 ///
 /// # Errors
 ///
@@ -58,6 +58,10 @@ pub fn apply(
         (record.previous, record.previous_build) = (trial.previous.clone(), trial.previous_build);
         if !restarts {
             record.build = trial.build;
+        }
+        // Other settings do not end a deploy's trial.
+        if !restarts && definition.update == app.definition.update {
+            return Ok((next, Some(Update { phase: Phase::Trial, terms: trial.terms, ..record })));
         }
     }
     if definition.update.is_some() && (trial.is_some() || restarts && app.runs()) {

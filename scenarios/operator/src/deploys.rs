@@ -122,7 +122,10 @@ pub async fn drill(world: &World) {
     world.shop.borrow_mut().reset();
     let migrations = world.shop.borrow().migrations;
     let file = write_definition(world, host, Definition::BrokenRelease);
+    // A version that is applied while the application is stopped has no trial, so it is not rolled back.
+    world.must(host, "app stop shop").await;
     world.run(host, &format!("app apply {file}")).await;
+    world.must(host, "app start shop").await;
     sleep(PATIENCE).await;
     if world.features.uploads {
         world.must(host, "app stop shop").await;

@@ -29,6 +29,9 @@ def run_an_application(site: Site, console: Console) -> None:
 
 
 def edit_a_definition(site: Site, console: Console) -> None:
+    until("its version has worked", lambda: "ready" in site.ada.run("app", "history", "worker"))
+    # The next tasks need a broken version, and that of a running application would be rolled back.
+    site.ada.run("app", "stop", "worker")
     console.go("Applications", "worker", "Definition")
     console.press("Edit")
     editor = console.dialog.get_by_label("Definition")
@@ -38,6 +41,7 @@ def edit_a_definition(site: Site, console: Console) -> None:
     expect(console.dialog.locator("del")).to_have_text([re.compile("sleep")])
     console.confirm("Apply", "quorate app apply worker.toml")
     assert "exit 3" in site.ada.run("app", "show", "worker")
+    site.ada.run("app", "start", "worker")
 
 
 def find_why_an_application_is_down(_: Site, console: Console) -> None:

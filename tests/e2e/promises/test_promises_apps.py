@@ -108,13 +108,11 @@ class Releases(Case):
         self.await_ready(node)
         query(node, "CREATE TABLE t (x); INSERT INTO t VALUES (0)")
         script = f"{SQL} 'UPDATE t SET x = x + 1 RETURNING x' >> {self.events}; exit 1"
-        self.apply(node, self.program(), DATABASE, self.release(script))
         for attempt in (1, 2):
+            self.apply(node, self.program(), DATABASE, self.release(script))
             self.await_event("1", attempt)
-            retry(lambda: self.assertRegex(str(status(node)), "release.*(failed|exited)"))
-            node.attempt("app", "restart" if attempt == 1 else "rollback", "shop")
-        self.await_event("start", 2)
-        self.await_ready(node)
+            self.await_event("start", 1 + attempt)
+            self.await_ready(node)
         self.assertEqual(query(node, "SELECT x FROM t"), ["0"])
 
     def test_after_two_failed_deploys_a_restore_gives_the_time_before_each(self) -> None:
@@ -330,6 +328,9 @@ class Images(Case):
         self.apply(first, 'image = "shop:7"')
         orders = [["old", f"{one}:tag", f"{other}:digest", "stopped"] for one, other in ("ab", "ba")]
         self.assertIn(self.await_event("stopped"), orders)
+        # These engines start nothing, and only a first version is not rolled back.
+        first.run("app", "remove", "shop")
+        self.apply(first, 'image = "shop:7"')
         late = self.host("d")
         late.join(first)
         first.run("cluster", "add", late.id)

@@ -263,7 +263,10 @@ user = "1234:1234"
 stop_signal = "SIGUSR1"
 network = "back"
 FILE
+# Applied to a running application, it would be rolled back.
+quorate app stop shop >/dev/null
 quorate app apply /srv/worker.toml >/dev/null
+quorate app start shop >/dev/null
 until_ "there is no network" says "docker network create back"
 podman network create --internal --disable-dns back >/dev/null
 quorate app restart shop >/dev/null
@@ -283,7 +286,7 @@ podman build --quiet --format docker --tag shop:8 /srv/image >/dev/null
 until_ "the image's check passes" says "check own: passing"
 touch /srv/unwell
 until_ "it is restarted" says "failed 3 times in a row: it exited with code 1: unwell"
-quorate app apply /srv/shop.toml >/dev/null
+quorate app apply --wait /srv/shop.toml >/dev/null
 
 step "another container that would start by itself is refused"
 quorate app stop shop >/dev/null

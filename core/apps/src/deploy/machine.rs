@@ -203,7 +203,7 @@ impl Deployer {
         if at.now < until {
             return Next::Wait(Some(until));
         }
-        match start::records(at.view, at.cluster, deploy, at.revision) {
+        match start::records(at.view, at.cluster, definition, at.revision) {
             Err(why) => refuse(Cause::new(why.to_string())),
             Ok(records) => {
                 let started = deploy.clone().started(at.view, at.wall_ms);
@@ -472,7 +472,7 @@ fn give_up(at: &Moment<'_>, app: &App, deploy: Option<&Deploy>, cause: Cause) ->
     write(at, Some((app, update)), deploy)
 }
 
-fn no_eligible_node(cluster: &View, definition: &Definition) -> Cause {
+pub(super) fn no_eligible_node(cluster: &View, definition: &Definition) -> Cause {
     let judged = start::judge_nodes(cluster.clone(), definition).into_iter();
     let obstacles = judged.filter_map(|it| {
         let reason = it.reasons.into_iter().find(|reason| reason.bars)?;

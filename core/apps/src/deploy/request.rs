@@ -5,12 +5,13 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::instances::{is_complete, is_working};
+use super::machine::no_eligible_node;
 use super::{Change, Deploy, Kind, MAX_DEPLOYS, Origin, Phase, ready_versions, retained, start};
 use crate::definition::Definition;
 use crate::duty::has_failed;
 use crate::record::update::{self, Update};
 use crate::record::{App, View};
-use crate::update::Trial;
+use crate::update::{Trial, apply};
 use crate::words::{Name, Wrong};
 
 /// Maximum number of an application's deploys that have not ended.
@@ -92,6 +93,13 @@ pub fn latest_number(view: &View, name: &Name) -> u64 {
     view.app(name).and(view.deploys(name).next_back()).map_or(0, |it| it.number)
 }
 
+/// Refuses a command that began before the latest deploy was requested, since its version may be the older one.
+fn check_turn(view: &View, name: &Name, expected: u64) -> Result<(), Refusal> {
+    let latest = latest_number(view, name);
+    bug!(earlier_deploy_wins => let expected = latest);
+    if latest == expected { Ok(()) } else { Err(Refusal::Overtaken(latest)) }
+}
+
 /// The author and the time of a change.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -124,11 +132,7 @@ impl Request {
         revision: u64,
     ) -> Result<Change, Refusal> {
         let name = &definition.name;
-        let latest = latest_number(view, name);
-        bug!(earlier_deploy_wins => let expected = latest);
-        if latest != expected {
-            return Err(Refusal::Overtaken(latest));
-        }
+        check_turn(view, name, expected)?;
         let is_queued = |it: &&Deploy| it.kind == Kind::Deploy && !it.phase.is_over();
         let queued = view.deploys(name).filter(is_queued).count();
         if queued >= MAX_QUEUED {
@@ -173,6 +177,51 @@ impl Request {
         Ok(change)
     }
 
+    /// Like [`enqueue`](Self::enqueue), for a command that has had the nodes fetch the version, and does not wait
+    /// for the outcome. So the deploy starts at once, and replaces those that have not ended.
+    ///
+    /// There is no trial if no version could return, or if the running one is left alone. A stopped application
+    /// stays stopped, and a first version that fails stays in place, since nobody would see why it was stopped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another deploy has come first, or if the version could not start in place of a working one.
+    pub fn apply(
+        self,
+        view: &View,
+        definition: &Definition,
+        expected: u64,
+        revision: u64,
+    ) -> Result<Change, Refusal> {
+        let name = &definition.name;
+        check_turn(view, name, expected)?;
+        let Some(app) = view.app(name) else {
+            let definition = definition.clone();
+            let app = App { definition, build: revision, stopped: false, moved: None, zone: None };
+            return Ok(self.record(view, Kind::Apply, app, None));
+        };
+
+        let needs_trial = start::needs_trial(view, app, definition);
+        let (app, update) = if needs_trial {
+            start_trial(view, definition, revision).map_err(Refusal::Unstartable)?
+        } else {
+            apply((app, view.update(name)), definition, revision).map_err(Refusal::Irreversible)?
+        };
+        let stays_on_trial = Trial::of(view, name).is_some()
+            && update.as_ref().is_some_and(|it| it.phase == update::Phase::Trial);
+        let kind = if needs_trial || stays_on_trial { Kind::Deploy } else { Kind::Apply };
+
+        let now_ms = self.now_ms;
+        let mut change = self.record(view, kind, app, update);
+        // An unchanged definition gets no record, and is still later than the deploys that wait.
+        if change.deploys.is_empty() {
+            for waiting in view.deploys(name).filter(|it| it.phase == Phase::Fetching) {
+                change.put(waiting.clone().ended(Phase::Replaced, view, now_ms));
+            }
+        }
+        Ok(change)
+    }
+
     /// Returns the records of a change that takes effect at once.
     #[must_use]
     pub fn record(self, view: &View, kind: Kind, mut app: App, update: Option<Update>) -> Change {
@@ -186,8 +235,10 @@ impl Request {
             let number = self.close_earlier(view, &mut change, is_replaced);
             let deploy = Deploy::new(number, kind, app.definition.clone(), self.now_ms);
             let deploy = Deploy { origin: self.origin, ..deploy.started(view, self.now_ms) };
-            let keeps_running =
-                view.app(&name).is_some_and(|it| it.build == app.build) && is_settled(view, &name);
+            // A deploy that keeps the build moves instances, which the placer observes.
+            let keeps_running = kind != Kind::Deploy
+                && view.app(&name).is_some_and(|it| it.build == app.build)
+                && is_settled(view, &name);
             change.put(match keeps_running {
                 true => deploy.ended(Phase::Ready, view, self.now_ms),
                 false => deploy,
@@ -253,6 +304,20 @@ impl Request {
         change.put(found.ended(phase, view, self.now_ms));
         number + 1
     }
+}
+
+/// Takes the placer's first step of a deploy, with its checks.
+fn start_trial(
+    view: &View,
+    definition: &Definition,
+    revision: u64,
+) -> Result<(App, Option<Update>), Wrong> {
+    start::check_dependencies(view, definition)?;
+    // While all nodes are down, the trial waits for them.
+    if view.has_running_nodes() && start::eligible_nodes(view.clone(), definition).is_empty() {
+        return Err(Wrong(no_eligible_node(view, definition).why));
+    }
+    start::records(view, view, definition, revision)
 }
 
 /// Returns whether the current version works, and is not on trial.

@@ -13,7 +13,7 @@ use crate::placement::{Judged, explain};
 use crate::record::update::{Phase, Terms, Update};
 use crate::record::{App, Report, State, View};
 use crate::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
-use crate::update;
+use crate::update::{self, Trial};
 use crate::words::{Id, Mode, Span, Wrong};
 
 /// The part of `http.hold` that is left for the previous version to start again, in milliseconds.
@@ -82,17 +82,41 @@ pub fn eligible_nodes(view: View, definition: &Definition) -> Vec<NodeId> {
     judged.filter(|it| it.score.is_some()).map(|it| it.node).collect()
 }
 
+/// Returns the last version that has worked.
+fn proven<'a>(view: &'a View, app: &'a App) -> Option<&'a Definition> {
+    let name = &app.definition.name;
+    let is_tried = view.update(name).is_none_or(|it| it.phase != Phase::Trial);
+    let current = (is_tried && is_working(view, name)).then_some(&app.definition);
+    let before_trial = || Some(&Trial::of(view, name)?.update.previous);
+    let last_ready = || Some(&ready_versions(view, name).first()?.definition);
+    current.or_else(before_trial).or_else(last_ready)
+}
+
 /// Returns the version that returns if a new one fails.
 fn fallback<'a>(view: &'a View, app: &'a App) -> Option<&'a Definition> {
     let name = &app.definition.name;
     bug!(rollback_returns_to_a_broken_version => return Some(&app.definition));
-    let is_tried = view.update(name).is_none_or(|it| it.phase != Phase::Trial);
-    let current = (is_tried && is_working(view, name)).then_some(&app.definition);
-    let last_ready = || Some(&ready_versions(view, name).first()?.definition);
     // A definition from before the first deploy may only be restarting, and is better than a stop.
     let is_deployed = |it: &Deploy| it.kind == Kind::Deploy && it.definition == app.definition;
     let unproven = (!view.deploys(name).any(is_deployed)).then_some(&app.definition);
-    current.or_else(last_ready).or(unproven)
+    proven(view, app).or(unproven)
+}
+
+/// Returns whether `next` could interrupt a version that has worked, and that version could then return.
+pub(super) fn needs_trial(view: &View, app: &App, next: &Definition) -> bool {
+    let current = &app.definition;
+    // A definition from before the history may only be restarting.
+    let has_worked =
+        proven(view, app).is_some() || view.deploys(&next.name).all(|it| it.definition != *current);
+    if !app.runs() || !has_worked || check_reversible(view, app, next).is_err() {
+        return false;
+    }
+
+    match Trial::of(view, &next.name) {
+        // Other settings amend that trial, and the previous version aborts it.
+        Some(trial) => !next.runs_like(current) && *next != trial.update.previous,
+        None => !next.runs_like(current) || !is_placed_alike(current, next),
+    }
 }
 
 /// Checks that the last working version could return after `next`.
@@ -118,15 +142,22 @@ pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Res
     ))
 }
 
+/// Refuses to stop a working version for one that would wait for an application that does not exist.
+pub(super) fn check_dependencies(view: &View, next: &Definition) -> Result<(), Wrong> {
+    let missing = next.after.iter().find(|it| view.app(it).is_none());
+    match missing.filter(|_| is_working(view, &next.name)) {
+        Some(missing) => Err(Wrong(format!(
+            "it would wait for `{missing}`, which does not exist: correct `after`, or deploy that first"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Refuses a change with which the program would never start, before the running version stops.
 pub(super) fn check_startable(view: &View, next: &Definition) -> Result<(), Wrong> {
     let name = &next.name;
-    let missing = next.after.iter().find(|it| view.app(it).is_none());
-    if let Some(missing) = missing.filter(|_| is_working(view, name)) {
-        return Err(Wrong(format!(
-            "it would wait for `{missing}`, which does not exist: correct `after`, or deploy that first"
-        )));
-    }
+    check_dependencies(view, next)?;
+
     // A failed deploy leaves the databases that it has added.
     for (database, wanted) in next.own_databases() {
         let started = view.deploys(name).rev().filter(|it| it.started_ms.is_some());
@@ -242,14 +273,13 @@ fn time_to_be_ready(definition: &Definition) -> Option<Span> {
     (!is_slow && (MIN_READY_MS..start_within.0).contains(&left_ms)).then_some(Span(left_ms))
 }
 
-/// Returns the records that make the definition of `deploy` the application's, at the registry's `revision`.
+/// Returns the records that make `next` the application's definition, at the registry's `revision`.
 pub(super) fn records(
     view: &View,
     cluster: &View,
-    deploy: &Deploy,
+    next: &Definition,
     revision: u64,
 ) -> Result<(App, Option<Update>), Wrong> {
-    let next = &deploy.definition;
     let app = view.app(&next.name).expect("a deploy's application exists");
     // The deploys before this one may have changed what it replaces.
     crate::change::check(cluster, next)?;
@@ -277,6 +307,10 @@ pub(super) fn records(
         ));
     }
     update.previous.clone_from(earlier);
+    // The instances that an unfinished trial has held back keep running.
+    if let Some(trial) = Trial::of(view, &next.name) {
+        update.previous_build = trial.update.previous_build;
+    }
     update.phase = Phase::Trial;
     update.terms = Some(terms(view, cluster, app, next));
     Ok((started, Some(update)))

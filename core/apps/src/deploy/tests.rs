@@ -111,12 +111,11 @@ impl World {
         self.settle();
     }
 
-    fn apply(&mut self, program: &str) {
-        let current = (self.app(), self.view.update(&name()));
-        let (app, update) =
-            crate::update::apply(current, &version(program), self.revision).unwrap();
-        self.write(&request().record(&self.view, Kind::Apply, app, update));
-        self.settle();
+    fn apply(&mut self, definition: &Definition) -> Result<(), Refusal> {
+        let latest = latest_number(&self.view, &name());
+        let change = request().apply(&self.view, definition, latest, self.revision)?;
+        self.write(&change);
+        Ok(())
     }
 
     fn app(&self) -> &App {
@@ -136,10 +135,12 @@ impl World {
 fn a_rollback_skips_the_versions_that_never_worked() {
     let mut world = World::default();
     world.deploy("one");
-    world.apply("bad");
-    world.apply("bad-fix");
+    for program in ["bad", "bad-fix"] {
+        world.apply(&version(program)).unwrap();
+        world.settle();
+    }
     assert_eq!(world.phases(), [Phase::Ready, Phase::Failed, Phase::Failed]);
-    assert_eq!(world.target(None), Ok(&version("one")));
+    assert_eq!(world.target(Some(1)), Ok(&version("one")));
     assert_eq!(world.target(Some(2)), Err(Refusal::NeverReady(2)));
     assert_eq!(world.target(Some(9)), Err(Refusal::Unknown(9)));
     world.deploy("bad-again");
@@ -154,12 +155,89 @@ fn a_broken_first_version_is_stopped_until_another_comes() {
         world.deploy("bad");
         assert!(awaits_first_version(&world.view, &name()));
         if is_applied {
-            world.apply("one");
+            world.apply(&version("one")).unwrap();
+            world.settle();
         } else {
             world.deploy("one");
         }
         assert!(world.app().runs());
         assert_eq!(world.phases(), [Phase::Failed, Phase::Ready]);
+    }
+}
+
+#[test]
+fn an_applied_version_that_fails_is_rolled_back() {
+    let resized = Definition { size: 2, ..version("bad") };
+    let sequences = [
+        vec![version("bad")],
+        vec![version("stuck")],
+        vec![version("two"), version("bad")],
+        vec![version("bad"), version("bad")],
+        vec![version("bad"), resized],
+    ];
+    for sequence in sequences {
+        let mut world = World::default();
+        world.apply(&version("one")).unwrap();
+        sequence.iter().for_each(|it| world.apply(it).unwrap());
+        world.settle();
+
+        assert_eq!(world.app().definition, version("one"), "{sequence:?}");
+        assert!(world.app().runs());
+        assert_eq!(world.phases().last(), Some(&Phase::Failed));
+    }
+}
+
+#[test]
+fn an_apply_that_began_earlier_does_not_replace_a_later_one() {
+    let mut world = World::default();
+    world.deploy("one");
+    let began = latest_number(&world.view, &name());
+    world.apply(&version("later")).unwrap();
+
+    let slow = request().apply(&world.view, &version("earlier"), began, world.revision);
+    assert_eq!(slow, Err(Refusal::Overtaken(began + 1)));
+}
+
+#[test]
+fn an_apply_replaces_the_deploys_that_wait() {
+    for program in ["one", "three"] {
+        let mut world = World::default();
+        world.deploy("one");
+        world.enqueue(&version("two")).unwrap();
+        world.apply(&version(program)).unwrap();
+        world.settle();
+
+        assert_eq!(world.app().definition, version(program));
+        assert_eq!(world.phases()[..2], [Phase::Ready, Phase::Replaced]);
+    }
+}
+
+#[test]
+fn an_apply_neither_stops_a_first_version_nor_starts_a_stopped_application() {
+    let mut world = World::default();
+    for program in ["bad", "bad-fix"] {
+        world.apply(&version(program)).unwrap();
+        world.settle();
+        assert!(world.app().runs() && world.app().definition == version(program));
+    }
+
+    world.deploy("one");
+    let stopped = App { stopped: true, ..world.app().clone() };
+    world.write(&Change { app: Some((stopped, None)), ..Change::new(&name()) });
+    world.apply(&version("two")).unwrap();
+    world.settle();
+    assert!(world.app().stopped && world.app().definition == version("two"));
+}
+
+#[test]
+fn an_apply_that_could_not_start_leaves_the_working_version_alone() {
+    let mut world = World::default();
+    world.deploy("one");
+    let mistyped = Definition { after: vec!["postgress".parse().unwrap()], ..version("two") };
+    let mut unplaced = version("one");
+    unplaced.place.need.push("disk=ssd".parse().unwrap());
+    for definition in [mistyped, unplaced] {
+        assert!(matches!(world.apply(&definition), Err(Refusal::Unstartable(_))));
     }
 }
 

@@ -67,9 +67,9 @@ pub struct Deploy {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Kind {
-    /// `quorate deploy`, whose version is replaced by the last working one if it fails.
+    /// `quorate deploy` or `app apply`, whose version is replaced by the last working one if it fails.
     Deploy,
-    /// `quorate app apply`.
+    /// `quorate app apply`, if it has interrupted no version that could return.
     Apply,
     /// `quorate app rollback`.
     Rollback,

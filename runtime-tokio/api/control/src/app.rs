@@ -82,9 +82,9 @@ pub(super) async fn answer(
 async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
     let hosted = apps.hosted;
     match request {
-        AppAsk::Apply { mut definition, without } => {
+        AppAsk::Apply { mut definition, without, expected } => {
             Box::pin(apps.seal_env(&mut definition, false)).await?;
-            boxed(|| apps.apply(*definition, &without)).await
+            boxed(|| apps.apply(*definition, &without, expected)).await
         }
         AppAsk::LimitCopies { nodes } => apps.limit_copies(nodes).await,
         AppAsk::Renew { name } => apps.renew(&name).await,

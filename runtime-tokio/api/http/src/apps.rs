@@ -76,7 +76,7 @@ pub(super) async fn apply(
     body: Body,
 ) -> Answer {
     let definition = definition(&name, body).await?;
-    one(&state, AppAsk::Apply { definition, without: query.paths() }).await
+    one(&state, AppAsk::Apply { definition, without: query.paths(), expected: None }).await
 }
 
 /// Returns the new deploy, or else the plan of a dry run, or that nothing has changed.

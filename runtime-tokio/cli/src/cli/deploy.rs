@@ -60,7 +60,18 @@ async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure>
     images::provide(&mut definition.clone(), earlier.as_ref(), &images::Built::default())
 }
 
-/// Uploads the artifact of the definition at `path`, and requests its deploy. Returns its name and its number.
+/// Reads the definition at `path`, and gives the node its image and artifact. Also returns the number of the
+/// latest deploy from before that, since a later command may deploy a later version meanwhile.
+async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Definition, u64), Failure> {
+    let definition = file::read(path)?;
+    let latest = latest_number(data, &definition.name).await?;
+
+    send_image(data, &definition).await?;
+    let packed = Packed::of(definition, path)?;
+    Ok((if dry_run { packed.definition } else { packed.upload(data).await? }, latest))
+}
+
+/// Requests a deploy of the definition at `path`. Returns its name and its number.
 async fn submit_definition(
     data: &Path,
     path: &Path,
@@ -68,25 +79,19 @@ async fn submit_definition(
     dry_run: bool,
     out: &mut Output,
 ) -> Result<(Name, Option<u64>), Failure> {
-    let definition = file::read(path)?;
-    let name = definition.name.clone();
-    // Packing and uploading take time, in which a later command may deploy a later version.
-    let expected = Some(latest_number(data, &name).await?);
     let origin = origin::of(path);
-    send_image(data, &definition).await?;
-    let packed = Packed::of(definition, path)?;
-    let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
+    let (definition, latest) = prepare(data, path, dry_run).await?;
 
     loop {
         let request = AppAsk::Deploy {
             definition: Box::new(definition.clone()),
             without: without.clone(),
             origin: origin.clone(),
-            expected,
+            expected: Some(latest),
             dry_run,
         };
         match submit(data, request, out).await {
-            Ok(number) => return Ok((name, number)),
+            Ok(number) => return Ok((definition.name, number)),
             Err(refusal) => without.extend(questions::answer_without(refusal, out)?),
         }
     }
@@ -144,17 +149,27 @@ pub(super) async fn apply(
     waits: bool,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    let definition = Packed::read(path)?.upload(data).await?;
-    send_image(data, &definition).await?;
+    let (definition, latest) = prepare(data, path, false).await?;
+    let name = &definition.name;
 
     loop {
-        let request =
-            AppAsk::Apply { definition: Box::new(definition.clone()), without: without.clone() };
-        match change(data, (&definition.name, request), waits, out).await {
-            Ok(()) => return Ok(()),
+        let request = AppAsk::Apply {
+            definition: Box::new(definition.clone()),
+            without: without.clone(),
+            expected: Some(latest),
+        };
+        match ask(data, wrap_request(request), out).await {
+            Ok(()) => break,
             Err(refusal) => without.extend(questions::answer_without(refusal, out)?),
         }
     }
+    if !waits {
+        return Ok(());
+    }
+
+    // The version may have been rolled back already, and the previous one's readiness is no success.
+    let number = Some(latest_number(data, name).await?).filter(|it| *it != latest);
+    follow(data, name, number, out).await
 }
 
 /// Sends a request that replaces an application's definition, and with `waits` follows the result.

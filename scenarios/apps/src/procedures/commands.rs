@@ -95,6 +95,14 @@ impl Site<'_> {
 
     fn apply(&self, program: &str) {
         let view = self.world.view();
+        let latest = latest_number(&view, &self.name);
+        let change = request().apply(&view, &self.version(program), latest, self.read().2);
+        self.write(&change.expect("only the program changes"));
+    }
+
+    /// Changes the definition without a trial, as `app apply` does on a node of 0.3.0.
+    fn replace(&self, program: &str) {
+        let view = self.world.view();
         let applied =
             apply((&self.app(), view.update(&self.name)), &self.version(program), self.read().2);
         let (app, update) = applied.expect("only the program changes");
@@ -120,11 +128,15 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
     site.deploy("first");
     site.advance(MAX_STEPS);
     let mut latest = None;
+    let mut is_guarded = true;
     for number in 0..=rng.below(4) {
         let is_good = !rng.one_in(3);
         let program = format!("{}-{number}", if is_good { "good" } else { "bad" });
         if rng.one_in(3) {
             site.apply(&program);
+        } else if rng.one_in(2) {
+            site.replace(&program);
+            is_guarded = false;
         } else if !site.deploy(&program) {
             continue;
         }
@@ -139,6 +151,8 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
             &site.app().definition,
         )?;
     }
+    let is_broken = site.app().definition.run[0].starts_with("/bad");
+    require("a broken version does not stay in place", &false, &(is_guarded && is_broken))?;
     site.stop();
     let before = site.app().definition;
     let program = rng.any(&["good", "bad"]);

@@ -4,19 +4,17 @@ use quorate_app_host::check_platform;
 use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::deploy::request::{Refusal, Request, rollback_target};
-use quorate_core::apps::deploy::{Change, Kind, Origin};
+use quorate_core::apps::deploy::request::{Refusal, Request, latest_number, rollback_target};
+use quorate_core::apps::deploy::{Change, Kind, Origin, is_working};
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::History;
-use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::deployment::{certificate_key, job_key};
-use quorate_core::apps::record::update::Update;
-use quorate_core::apps::record::{App, Key, Moved, View, encode};
+use quorate_core::apps::record::update::Phase;
+use quorate_core::apps::record::{Moved, View};
 use quorate_core::apps::release::Releases;
 use quorate_core::apps::release::undo::{Attempt, Stage};
 use quorate_core::apps::routing::{certificate, certificate_owner, former_hosts, served_hosts};
-use quorate_core::apps::strategy::Strategy;
-use quorate_core::apps::update::{self, Trial};
+use quorate_core::apps::update;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::{change, data_change};
 
@@ -24,8 +22,6 @@ use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::date::now_ms;
 use crate::nodes::resolve_target;
 use crate::protocol::{Code, Failure};
-
-type Records = (App, Option<Update>);
 
 fn refused(why: impl ToString) -> Failure {
     Failure::refused(why.to_string())
@@ -56,35 +52,36 @@ pub(super) fn check_data(
 }
 
 impl Apps<'_> {
+    /// Starts a deploy, and does not follow it. `expected` is the latest one from when the client began.
     pub(super) async fn apply(
         &self,
         mut definition: Definition,
         without: &[String],
+        expected: Option<u64>,
     ) -> Result<(), Failure> {
+        let name = &definition.name.clone();
+        let view = self.view().await?;
+        let expected = expected.unwrap_or_else(|| latest_number(&view, name));
         self.validate(&mut definition).await?;
+        // Nobody would see the placer's failure to fetch it.
         self.stage(&definition, Kind::Apply).await?;
         let pull_failure = self.pull(&mut definition).await?;
-        let name = &definition.name;
-        let next = |view: &View, build| {
+
+        let next = |view: &View, revision| {
             check_data(view, &definition, without, false)?;
-            let Some(app) = view.app(name) else {
-                let definition = definition.clone();
-                return Ok((
-                    App { definition, build, stopped: false, moved: None, zone: None },
-                    None,
-                ));
-            };
-            update::apply((app, view.update(name)), &definition, build).map_err(refused)
+            request().apply(view, &definition, expected, revision).map_err(|it| refusal(name, &it))
         };
-        let before = self.define(name, Kind::Apply, next).await?;
+        let (before, change) = self.define(name, next).await?;
         self.prune_artifacts(name).await;
         self.retry_orders(&before, name).await?;
+
         let done = match before.app(name) {
             None => "defined",
             Some(app) if app.definition == definition => "unchanged",
             Some(_) => "changed",
         };
-        let notes = [pull_failure, release_note(&before, name)].into_iter().flatten();
+        let untried = change.and_then(|it| untried_note(&before, &it));
+        let notes = [pull_failure, release_note(&before, name), untried].into_iter().flatten();
         let notes: Vec<String> = self::notes(&before, &definition).chain(notes).collect();
         self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
     }
@@ -176,9 +173,9 @@ impl Apps<'_> {
             if let Some(to) = to.filter(|node| view.is_up(*node) && !target.database.is_empty()) {
                 app.moved = Some(Moved { to: Id(to), at: revision });
             }
-            Ok((app, Some(update)))
+            Ok(request().record(view, Kind::Rollback, app, Some(update)))
         };
-        let before = self.define(name, Kind::Rollback, next).await?;
+        let (before, _) = self.define(name, next).await?;
         let has_data = before.app(name).is_some_and(|app| !app.definition.database.is_empty());
         let is_undone = |it: &Attempt| it.is_open() || it.stage == Stage::Undone;
         let note = (has_data && !before.attempt(name).is_some_and(is_undone)).then(|| {
@@ -191,32 +188,31 @@ impl Apps<'_> {
         self.done(name, "rolled_back", release_note(&before, name).or(note)).await
     }
 
-    /// Makes the definition that `next` computes from the registry and its revision the application's.
-    /// Returns the registry as it was before.
+    /// Like [`write_change`](Self::write_change), for a change that replaces the definition at once.
     async fn define(
         &self,
         name: &Name,
-        kind: Kind,
-        next: impl Fn(&View, u64) -> Result<Records, Failure>,
-    ) -> Result<View, Failure> {
+        next: impl Fn(&View, u64) -> Result<Change, Failure>,
+    ) -> Result<(View, Option<Change>), Failure> {
         let unverified = self.registry.unverified().await;
         let unverified = unverified.map_err(|error| self.failed(name.as_str(), &error))?;
-        let change = |view: &View, revision| {
-            let (app, mut update) = next(view, revision)?;
-            if let Some((last, next)) = view.update(name).zip(update.as_mut())
-                && let Some(releases) = view.deployments().releases.get(name)
-                && releases.is_unfinished(&release_version(&last.current))
-                && last.is_new_version()
-            {
-                update::skip_replaced(last, next);
+        let checked = |view: &View, revision| {
+            let mut change = next(view, revision)?;
+            if let Some((app, update)) = &mut change.app {
+                if let Some((last, next)) = view.update(name).zip(update.as_mut())
+                    && let Some(releases) = view.deployments().releases.get(name)
+                    && releases.is_unfinished(&release_version(&last.current))
+                    && last.is_new_version()
+                {
+                    update::skip_replaced(last, next);
+                }
+                app.definition.check_supported(view, &unverified).map_err(refused)?;
+                check_platform(&app.definition).map_err(refused)?;
+                change::check(view, &app.definition).map_err(refused)?;
             }
-            app.definition.check_supported(view, &unverified).map_err(refused)?;
-            check_platform(&app.definition).map_err(refused)?;
-            change::check(view, &app.definition).map_err(refused)?;
-            update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;
-            Ok(Some(request().record(view, kind, app, update)))
+            Ok(Some(change))
         };
-        self.write_change(name, change).await.map(|(before, _)| before)
+        self.write_change(name, checked).await
     }
 
     /// Writes the change that `next` computes from the registry and its revision, and retries on a
@@ -330,20 +326,13 @@ fn release_note(view: &View, name: &Name) -> Option<String> {
     })
 }
 
-/// Refuses a blue-green update that could only time out.
-fn check_spare_nodes(mut view: View, app: &App, update: &Update) -> Result<(), Failure> {
-    let name = &app.definition.name;
-    view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(app)));
-    view.take(Key::Update(name.clone()).text().as_bytes(), Some(&encode(update)));
-    let trial = Trial::of(&view, name)
-        .filter(|it| it.policy.strategy == Strategy::BlueGreen && it.update.terms.is_none());
-    let Some(required) = trial.map(Trial::required) else { return Ok(()) };
-    let spare = explain(&view, name).iter().filter(|node| node.score.is_some()).count();
-    if spare >= required {
-        return Ok(());
-    }
-    Err(refused(format!(
-        "a blue-green update of `{name}` needs one spare eligible node per instance, but has {spare} \
-         of {required}: add nodes, wait for an earlier update to finish, or use another `update.strategy`"
-    )))
+/// Warns that `change` restarts a working version, and that nothing undoes it if it fails.
+fn untried_note(view: &View, change: &Change) -> Option<String> {
+    let name = &change.name;
+    let (app, update) = change.app.as_ref()?;
+    let is_final = update.as_ref()?.phase == Phase::Complete;
+    (is_final && is_working(view, name) && app.build != view.app(name)?.build).then(|| {
+        "a change of `mode` or of the data's paths has no trial, and is not rolled back if it fails"
+            .to_owned()
+    })
 }

@@ -31,7 +31,7 @@ pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
         "database": { "main": { "path": "main.db" } },
     });
     let definition = serde_json::from_value(definition).map_err(|error| failed(&error))?;
-    let ask = Box::new(AppAsk::Apply { definition, without: Vec::new() });
+    let ask = Box::new(AppAsk::Apply { definition, without: Vec::new(), expected: None });
     let mut session = Session::open(data, true).await?;
     session.last_reply(Request::App { timeout_ms: TIMEOUT_MS, ask }).await?;
     Ok(())

@@ -47,7 +47,5 @@ async fn a_broken_version_is_undone_and_a_pool_migrates_once() {
     assert!(node.shop()["update"].is_null());
 
     assert_eq!(node.run(&["app", "apply", "--wait", &shop.file("exit 8", pool)]).code, 1);
-    node.run(&["app", "apply", &shop.file("exit 9", pool)]).ok();
-    node.run(&["app", "rollback", "shop"]).ok();
     assert!(node.run(&["app", "show", "shop"]).ok().contains(working));
 }

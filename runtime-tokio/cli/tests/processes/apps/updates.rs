@@ -38,6 +38,18 @@ async fn a_failed_canary_is_rolled_back_without_restarting_the_other_instances()
 }
 
 #[tokio::test]
+async fn an_applied_version_that_fails_is_rolled_back() {
+    let (node, shop) = (TestNode::up(), Shop::new());
+    node.run(&["cluster", "init"]).ok();
+    node.run(&["app", "apply", &shop.file(&version("v1"), "")]).ok();
+    node.until_shop("it runs", |it| is_settled(it, 1)).await;
+
+    assert!(node.run(&["app", "apply", &shop.file("exit 7", "")]).ok().contains("is changed"));
+    node.until_shop("it is back", |it| it["update"] == "rolled_back" && is_settled(it, 1)).await;
+    assert!(node.run(&["app", "show", "shop"]).ok().contains("echo v1"));
+}
+
+#[tokio::test]
 async fn a_blue_green_version_is_discoverable_only_after_its_trial() {
     let (nodes, shop) = (three(), Shop::new());
     let node = &nodes[0];
@@ -54,7 +66,7 @@ async fn a_blue_green_version_is_discoverable_only_after_its_trial() {
     };
     apply("blue", 1, "1h").ok();
     node.until_shop("it runs", |it| is_settled(it, 1)).await;
-    assert!(apply("green", 3, "1h").refused(4).contains("has 2 of 3"));
+    assert!(apply("green", 3, "1h").refused(4).contains("one spare eligible node"));
     apply("green", 1, "1h").ok();
     node.until_shop("green waits", |it| it.to_string().contains("1 of 1 new instances")).await;
     assert_eq!(listed(), [true, false]);

@@ -46,7 +46,7 @@ pub(crate) enum DeployOp {
     /// That command sends its working version.
     Finish(Target),
     Deploy(Target, Flaw),
-    /// `app apply` puts a version in place that crashes at once.
+    /// `app apply` of 0.3.0, which has no trial, puts a version in place that crashes at once.
     ApplyBroken(Target),
 }
 
@@ -171,7 +171,7 @@ impl Deployment {
             Phase::Starting if self.zones[0].records.spare(&deploy.definition.name).is_some() => {
                 view.mark("tried on a spare");
             }
-            // `app apply` does not wait long enough to know.
+            // A change without a trial is not observed for long enough to know.
             Phase::Ready if is_broken(&deploy.definition) && deploy.kind == Kind::Deploy => {
                 return Err("a deploy of a broken version must not succeed".to_owned());
             }

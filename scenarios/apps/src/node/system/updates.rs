@@ -32,7 +32,7 @@ impl Deployment {
         self.sites.pool.iter().chain([&self.sites.singleton])
     }
 
-    /// Runs `app apply`. The write fails if the node's registry is stale.
+    /// Begins the trial of a definition with `update`. The write fails if the node's registry is stale.
     pub(super) fn release(&mut self, release: Release, cx: &mut HostCx<'_, Self>) -> Option<()> {
         let name = if release.is_pool { self.sites.pool.as_ref()? } else { &self.sites.singleton };
         let (site, view) = (&self.zones[0], cx.view());

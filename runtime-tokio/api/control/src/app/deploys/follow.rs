@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_app_host::output::ProgramOutput;
 use quorate_core::apps::deploy::progress::{Step, step};
-use quorate_core::apps::deploy::request::latest_number;
 use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, awaits_first_version, is_working};
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::release::OUTPUT_NAME;
@@ -46,8 +45,8 @@ impl Apps<'_> {
         let members = health::Members::of(self.hosted).await;
         let view = self.view_after_change().await?;
         // `app apply` records no deploy for an unchanged definition.
-        let number =
-            number.or_else(|| view.active_deploy(name).map(|_| latest_number(&view, name)));
+        let unfinished = view.deploys(name).rfind(|it| !it.phase.is_over());
+        let number = number.or(unfinished.map(|it| it.number));
         let mut shown = BTreeMap::<Source, ProgramOutput>::new();
         let mut bytes_left = MAX_SHOWN_BYTES;
         let mut last = String::new();
