@@ -11,8 +11,8 @@
 //!    └────────────┴───────▶ Failed
 //! ```
 //!
-//! `app apply` and `app rollback` change the definition at once, and replace the deploys that have not
-//! ended. The placer only records how their version fares.
+//! `app apply` has the nodes fetch its version, and records its deploy as `Starting`. `app rollback` changes the
+//! definition without a trial. Both replace the deploys that have not ended.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -171,12 +171,19 @@ def a_node_without_a_quorum_refuses_connections_after_a_restart(site: Site) -> N
     until("it serves", lambda: site.ask(ada)["version"] == "1", PATIENCE_S, tolerate=(ConnectionError,))
 
 
+def apply_without_trial(node: Node, definition: Path) -> None:
+    """A version that is applied while the application is stopped is not rolled back."""
+    node.run("app", "stop", "notes")
+    node.run("app", "apply", definition)
+    node.run("app", "start", "notes")
+
+
 @case
 def a_failed_release_waits_for_an_operator(site: Site) -> None:
     ada = site.nodes[0]
     site.deploy("1")
     runs = site.directory / "runs"
-    ada.run("app", "apply", site.define("2", f'release = ["sh", "-c", "echo >> {runs}; test -e {runs}.fixed"]'))
+    apply_without_trial(ada, site.define("2", f'release = ["sh", "-c", "echo >> {runs}; test -e {runs}.fixed"]'))
     until("it is tried again", lambda: "is not repeated" in str(site.status()), PATIENCE_S)
     assert runs.read_text() == "\n"
     runs.with_suffix(".fixed").touch()
@@ -191,7 +198,7 @@ def a_rollback_skips_the_versions_whose_release_has_failed(site: Site) -> None:
     runs = site.directory / "runs"
     for version in "23":
         script = f"cat version >> {runs}; touch {runs}.{version}; false"
-        ada.run("app", "apply", site.define(version, f'release = ["sh", "-c", "{script}"]'))
+        apply_without_trial(ada, site.define(version, f'release = ["sh", "-c", "{script}"]'))
         until("it runs", runs.with_suffix(f".{version}").exists, PATIENCE_S)
     ada.run("app", "rollback", "notes")
     await_version(site, "1")
@@ -301,6 +308,7 @@ def a_release_runs_once_and_can_be_undone(site: Site) -> None:
     site.await_primary(avoiding=primary)
     assert site.ask(ada, "/notes", b"later") == 5
     assert site.ask(ada, "/notes") == ["migrated", "later"]
+    until("its trial has ended", lambda: "on trial" not in str(site.status()), PATIENCE_S)
     failing = inserting("half").replace("sys.argv[2])", "sys.argv[2]); sys.exit('no such column')")
     ada.run("app", "apply", site.define("3", f"release = {failing}\nupdate = {{}}"))
     site.await_warning("its release command exited with code 1")

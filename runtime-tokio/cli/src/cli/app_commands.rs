@@ -26,13 +26,12 @@ use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
 pub(super) enum AppCommand {
     /// Write a short, commented definition for a command, to review and then apply
     Init(init::Init),
-    /// Create or update an application from a TOML definition
+    /// Deploy a TOML definition without waiting; a version that fails is rolled back
     #[command(after_help = APPLY_HELP)]
     Apply {
         /// The application's definition, a TOML file; `-` reads standard input
         file: PathBuf,
-        /// Wait until the version is ready, and fail if it is not; unlike `quorate deploy`, this rolls
-        /// back only a definition with `update`
+        /// Wait until the version is ready, and fail if it is not
         #[arg(long)]
         wait: bool,
         /// Continue without the data at these paths, which the definition no longer has

@@ -510,6 +510,8 @@ async fn a_command_with_wait_returns_once_the_application_is_ready() {
     nodes[0].run(&["app", "start", "shop", "--wait"]).ok();
     assert!(ready_on().is_some());
 
+    // Without an earlier version, a broken one is not rolled back.
+    nodes[0].run(&["app", "remove", "shop"]).ok();
     nodes[0].run(&["app", "apply", &shop.file("exit 3", "ready = \"notify\"")]).ok();
     let output = quorate(&nodes[0].data, &["app", "restart", "shop", "--wait"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");

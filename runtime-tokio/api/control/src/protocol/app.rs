@@ -28,12 +28,15 @@ use super::traffic::{AccessDoc, TrafficDoc};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AppAsk {
-    /// Creates an application, or replaces the definition of the application with the same name.
+    /// Creates an application, or starts a deploy of its new definition at once.
     Apply {
         definition: Box<Definition>,
         /// The paths whose data the definition may leave behind.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         without: Vec<String>,
+        /// As in `Deploy`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        expected: Option<u64>,
     },
     /// Returns what would change, and records a deploy of the definition, which the cluster carries out.
     Deploy {

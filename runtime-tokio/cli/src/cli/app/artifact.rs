@@ -9,7 +9,6 @@ use quorate_control::protocol::Failure;
 use quorate_core::apps::artifact::{DIGEST_PREFIX, key_prefix};
 use quorate_core::apps::definition::Definition;
 
-use super::file;
 use crate::cli::output::note;
 use crate::cli::remote::artifacts;
 use archive::Format;
@@ -27,13 +26,7 @@ pub(in crate::cli) struct Packed {
 }
 
 impl Packed {
-    /// Reads the definition file `path` and packs its artifact, without contacting a node. Warnings go
-    /// to standard error.
-    pub(in crate::cli) fn read(path: &Path) -> Result<Packed, Failure> {
-        Packed::of(file::read(path)?, path)
-    }
-
-    /// Like [`read`](Self::read), for the definition that was read from `path`.
+    /// Packs the artifact of the definition that was read from `path`.
     pub(in crate::cli) fn of(definition: Definition, path: &Path) -> Result<Packed, Failure> {
         let artifact = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX));
         let Some(artifact) = artifact else { return Ok(Packed::without_artifact(definition)) };
