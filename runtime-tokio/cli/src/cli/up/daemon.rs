@@ -181,7 +181,7 @@ async fn configure(
     set: &Settings,
 ) -> Result<Option<AbortOnDropHandle<()>>, Failure> {
     let registry = match set.registry.clone() {
-        Some(registry) => Some(super::etcd::connect(node, data, registry).await?),
+        Some(registry) => Some(crate::cli::etcd::connect(node, data, registry).await?),
         None => None,
     };
     let bounded = node.cluster().set_timing_bounds(set.timing).await;
