@@ -5,7 +5,6 @@
 #![no_std]
 
 pub use quorate_apps as apps;
-#[doc(hidden)]
 pub use quorate_cluster::journal;
 pub use quorate_cluster::{client, cluster, hooks, log, registry};
 pub use quorate_content as content;
@@ -16,15 +15,12 @@ pub use quorate_mesh::{
     audit, bootstrap, contact, detector, gap, handshake, hunt, iblt, lan, mux, overlay, providers,
     spread, sync, ticket, transfer,
 };
-#[doc(hidden)]
 pub use quorate_mesh::{class, dial, queues};
 pub use quorate_mirror as mirror;
 pub use quorate_node as node;
-#[doc(hidden)]
 pub use quorate_procedures as procedures;
 pub use quorate_quorum as quorum;
 pub use quorate_replication as replication;
-#[doc(hidden)]
 pub use quorate_repository as repository;
 pub use quorate_store::{
     bookmark, checkpoint, dag, entry, frontier, hash, hlc, identity, image, invitation, keys,

@@ -30,9 +30,7 @@ mod not_run;
 mod planted;
 #[cfg(feature = "rollout")]
 pub mod rollout;
-#[doc(hidden)]
 pub mod scrub;
-#[doc(hidden)]
 pub mod task;
 pub mod trace;
 

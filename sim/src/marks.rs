@@ -56,7 +56,6 @@ macro_rules! joined {
 }
 
 /// Implementation detail of [`joined!`].
-#[doc(hidden)]
 #[must_use]
 pub const fn join<const COUNT: usize>(lists: &[&[&'static str]]) -> [&'static str; COUNT] {
     let (mut all, mut list, mut at) = ([""; COUNT], 0, 0);

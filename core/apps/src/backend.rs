@@ -15,7 +15,6 @@
 //! ```
 
 mod mount;
-#[doc(hidden)]
 pub mod retention;
 
 use alloc::format;
@@ -28,7 +27,6 @@ use crate::words::{Ready, Wrong, check_command};
 pub use mount::{Device, Mount};
 
 /// Maximum number of variables in `env`. Every two arguments take the place of one.
-#[doc(hidden)]
 pub const MAX_VARIABLES: usize = 384;
 /// Maximum length of a systemd unit name, in bytes.
 const MAX_UNIT_BYTES: usize = 255;

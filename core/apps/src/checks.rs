@@ -72,7 +72,6 @@ impl Default for HealthCheck {
 impl HealthCheck {
     /// Returns whether the program must pass this check to be ready, and is restarted if it fails.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_vital(&self) -> bool {
         self.failures > 0 && self.services.is_empty()
     }

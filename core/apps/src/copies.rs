@@ -34,7 +34,6 @@ impl Synced {
 
 /// Returns the limit of an in-sync set of `app` that has `members`, and replaces one with the limit `previous`.
 /// `cluster_size` counts the cluster's members, whether or not they are up. There is no limit until it is known.
-#[doc(hidden)]
 #[must_use]
 pub fn next_limit(
     view: &View,

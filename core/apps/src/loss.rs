@@ -102,7 +102,6 @@ fn waiting(replies: SyncReplies) -> Option<&'static str> {
 
 impl App {
     /// Returns what a failover can lose while the application has no warning. It is never empty.
-    #[doc(hidden)]
     #[must_use]
     pub fn failover_losses(&self, view: &View) -> Vec<Loss> {
         let mut definition = self.definition.clone();

@@ -4,7 +4,6 @@
 //! a crash in between, the command runs again. One that has failed waits for an operator. In both cases
 //! its changes are [undone](undo) first, where that is safe.
 
-#[doc(hidden)]
 pub mod undo;
 
 use alloc::string::String;
@@ -163,7 +162,6 @@ impl Releases {
     }
 
     /// Ends an open attempt without undoing it.
-    #[doc(hidden)]
     pub fn keep_changes(&mut self, why: Obstacle) {
         if let Some(attempt) = self.attempt.as_mut().filter(|it| it.is_open()) {
             attempt.stage = Stage::Kept(why);
@@ -171,7 +169,6 @@ impl Releases {
     }
 
     /// Ends an open attempt whose changes are gone from every in-sync replica.
-    #[doc(hidden)]
     pub fn on_undone(&mut self) {
         let Some(attempt) = self.attempt.as_mut().filter(|it| it.is_open()) else { return };
         attempt.stage = Stage::Undone;
@@ -183,7 +180,6 @@ impl Releases {
     }
 
     /// Returns the time whose state the history of `node` must keep exactly.
-    #[doc(hidden)]
     #[must_use]
     pub fn exact_ms(&self, node: NodeId) -> Option<u64> {
         let open = self.attempt.as_ref().filter(|it| it.is_open());

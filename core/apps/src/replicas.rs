@@ -67,7 +67,6 @@ impl<'a> Replicas<'a> {
 
     /// Returns the node that has an offline migration, or would have it. The replicas of a stopped
     /// application report nothing, but the last primary is where the manual has it made.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_be_migrated_on(&self) -> Option<NodeId> {
         let is_edited = |node: &NodeId| self.report(*node).is_some_and(|it| it.edited && !it.lost);
@@ -77,7 +76,6 @@ impl<'a> Replicas<'a> {
 
     /// Returns the nodes from which a backup on `me` may read the database, the best one first. Before
     /// the first start, any node on which the application is placed may have it.
-    #[doc(hidden)]
     #[must_use]
     pub fn backup_sources(&self, me: NodeId) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = match self.synced {
@@ -136,7 +134,6 @@ fn started<'a>(view: &'a View, app: &'a Name) -> impl Iterator<Item = Replicas<'
 
 /// Returns whether the standby `me` may update its directories from its replica of the file archive.
 /// An outdated replica would delete newer files, which may be the last copies.
-#[doc(hidden)]
 #[must_use]
 pub fn may_extract(view: &View, app: &Name, me: NodeId) -> bool {
     let archive = view.app(app).and_then(|it| it.definition.archive());
@@ -145,7 +142,6 @@ pub fn may_extract(view: &View, app: &Name, me: NodeId) -> bool {
 
 /// Returns whether the nodes on which `app` is placed have all of its data, and are as many as it needs.
 /// Replicas on other nodes, such as a drained one, then only delay its commits.
-#[doc(hidden)]
 #[must_use]
 pub fn are_complete_where_placed(view: &View, app: &Name) -> bool {
     let table = view.table(app);
@@ -182,7 +178,6 @@ pub(crate) fn are_last_leaving(view: &View, app: &Name, most_up: usize) -> bool 
 }
 
 /// Returns a database of `app` that should have several replicas, but is in sync only on `node`.
-#[doc(hidden)]
 #[must_use]
 pub fn only_on<'a>(view: &'a View, app: &Name, node: NodeId) -> Option<&'a Name> {
     let mut wanted = view.app(app)?.definition.database.iter().filter(|(_, it)| it.copies > 1);
@@ -281,7 +276,6 @@ impl<'a> Split<'a> {
 
 /// Where the databases of an application can be migrated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 #[non_exhaustive]
 pub enum MigrationSite {
     /// On the node that has asked.
@@ -296,7 +290,6 @@ pub enum MigrationSite {
 
 /// Chooses the last primary if it is up. It may have a commit that was never replicated, which would win over
 /// a migration on another node.
-#[doc(hidden)]
 #[must_use]
 pub fn migration_site(view: &View, app: &crate::record::App, me: NodeId) -> MigrationSite {
     if !app.stopped {

@@ -4,7 +4,6 @@
 //! snapshots have no newer ones, and no other zone may be running it.
 
 pub mod consent;
-#[doc(hidden)]
 pub mod undo;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -56,7 +55,6 @@ pub struct Plan {
 
 /// Returns whether snapshots that reach `shipped_ms` may be newer than a backup. The application must not start
 /// then: restoring them later would discard its writes. `None` means that they cannot be read.
-#[doc(hidden)]
 #[must_use]
 pub fn may_be_outdated(backup_ms: u64, shipped_ms: Option<u64>) -> bool {
     shipped_ms.is_none_or(|shipped_ms| shipped_ms > backup_ms)
@@ -64,7 +62,6 @@ pub fn may_be_outdated(backup_ms: u64, shipped_ms: Option<u64>) -> bool {
 
 impl Change {
     /// Returns whether it makes an application run that does not run in `view`, at once or by a deploy.
-    #[doc(hidden)]
     #[must_use]
     pub fn starts(&self, view: &View) -> bool {
         let is_queued = |it: &Deploy| it.phase == Phase::Fetching;

@@ -19,7 +19,6 @@ pub mod backoff;
 pub mod breaker;
 pub mod call;
 pub mod catalog;
-#[doc(hidden)]
 pub mod health;
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -152,7 +152,6 @@ pub struct Stored {
 
 impl Stored {
     /// Returns the time up to which it and its increments have the commits.
-    #[doc(hidden)]
     #[must_use]
     pub fn reaches_ms(&self) -> u64 {
         self.shipped_ms.unwrap_or(self.created_ms)

@@ -10,7 +10,6 @@
 extern crate alloc;
 
 pub mod condition;
-#[doc(hidden)]
 pub mod import;
 pub mod incomplete;
 pub mod logins;

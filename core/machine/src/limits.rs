@@ -135,7 +135,6 @@ impl fmt::Display for SmallLimits {
     }
 }
 
-#[doc(hidden)]
 pub use current::small_value;
 
 #[cfg(all(planted, debug_assertions))]

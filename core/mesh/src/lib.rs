@@ -20,7 +20,6 @@ extern crate quorate_machine;
 
 pub mod audit;
 pub mod bootstrap;
-#[doc(hidden)]
 pub mod class;
 pub mod contact;
 pub mod detector;

@@ -107,7 +107,6 @@ impl Node {
     }
 
     /// Returns whether this node has received all entries of some peer since it started.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_synced_with_a_peer(&self) -> bool {
         !self.own.synced_with.is_empty()

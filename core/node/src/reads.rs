@@ -41,7 +41,6 @@ pub(super) struct Reads {
 
 impl Node {
     /// Returns how often the node has read entries from its log, as it does to serve them to a peer.
-    #[doc(hidden)]
     #[must_use]
     pub fn log_reads(&self) -> u64 {
         self.reads.last

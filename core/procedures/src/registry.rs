@@ -57,7 +57,6 @@ impl<C: Connection> Registry<C> {
     }
 
     /// Like `load`, for the keys that start with one of `prefixes`.
-    #[doc(hidden)]
     pub async fn load_from(
         &self,
         prefixes: &[&str],
@@ -116,7 +115,6 @@ impl<C: Connection> Registry<C> {
     /// # Errors
     ///
     /// Fails if the node has stopped.
-    #[doc(hidden)]
     pub async fn unverified(&self) -> Result<Vec<NodeId>, ClusterError> {
         Ok(self.cluster.levels().await?.unverified)
     }
@@ -261,7 +259,6 @@ impl<C: Connection> Registry<C> {
 
     /// Replaces an application's record with a compare-and-swap, and returns the new one. `next` gets
     /// the current record and the registry's revision, and is called again after a concurrent write.
-    #[doc(hidden)]
     pub async fn replace_app<E>(
         &self,
         name: &Name,

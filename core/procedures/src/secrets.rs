@@ -80,7 +80,6 @@ impl Known {
     }
 
     /// Returns the nodes that read a secret, or ask to.
-    #[doc(hidden)]
     #[must_use]
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         let readers = self.all().flat_map(|(_, sealed)| sealed.readers());
@@ -94,7 +93,6 @@ impl Known {
     }
 
     /// Encrypts a new secret for the recipients too, except those that were `removed`.
-    #[doc(hidden)]
     #[must_use]
     pub fn share_new(&self, sealed: Sealed, identity: &Identity, removed: &[NodeId]) -> Sealed {
         sealed.shared(identity, &self.recipients, removed).unwrap_or(sealed)

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 pub mod capture;
 #[doc(hidden)]
 pub mod memo;
-#[doc(hidden)]
 pub mod patterns;
 pub mod startup;
 

@@ -91,7 +91,6 @@ pub enum Record {
 
 impl Record {
     /// Returns the fencing token below which the record makes its replica reject all others, or zero.
-    #[doc(hidden)]
     #[must_use]
     pub fn promise(&self) -> u64 {
         match self {

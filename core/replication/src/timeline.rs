@@ -101,7 +101,6 @@ impl Timeline {
     }
 
     /// Notes that the application has stopped in the state of the last check.
-    #[doc(hidden)]
     pub fn note_stop(&mut self) {
         self.stops_ms.extend(self.intervals.last().map(|last| last.to_ms));
         self.stops_ms.drain(..self.stops_ms.len().saturating_sub(MAX_STOPS));
@@ -109,7 +108,6 @@ impl Timeline {
 
     /// Returns the times whose states must not be merged with later ones. A file may have been changed by hand
     /// after a stop, and the history then has the only copy of the state before.
-    #[doc(hidden)]
     #[must_use]
     pub fn exact_times_ms(&self) -> &[u64] {
         &self.stops_ms

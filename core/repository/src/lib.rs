@@ -28,7 +28,6 @@ pub use begin::{Begin, Reuse};
 pub use commit::Commit;
 pub use inventory::{Inventory, TakeInventory};
 pub use locks::{LOCK_EXPIRES_MS, Role};
-#[doc(hidden)]
 pub use policy::{Policy, Summary};
 pub use prune::{Prune, Pruned};
 pub use request::{Answer, Directory, Object, Request, Sequence, Step, Stop, is_chunk, sequence};

@@ -45,19 +45,16 @@ impl RestoreTimes {
     }
 
     /// Notes that the restore points before `until_ms` may be an hour apart.
-    #[doc(hidden)]
     pub fn on_hourly_points(&mut self, until_ms: u64) {
         self.hourly_until_ms = self.hourly_until_ms.max(until_ms);
     }
 
     /// Notes that the next database keeps only the last restore point of each `period_ms` around that time.
-    #[doc(hidden)]
     pub fn set_period(&mut self, period_ms: u64) {
         self.period_ms = period_ms;
     }
 
     /// Returns the requested time, if this node has the exact state at it.
-    #[doc(hidden)]
     #[must_use]
     pub fn exact_ms(&self) -> Option<u64> {
         self.is_exact.then_some(self.requested_ms)
@@ -70,7 +67,6 @@ impl RestoreTimes {
     }
 
     /// Returns the maximum distance between the restore points around [`next_ms`](Self::next_ms).
-    #[doc(hidden)]
     #[must_use]
     pub fn resolution_ms(&self) -> u64 {
         if self.next_ms < self.hourly_until_ms {

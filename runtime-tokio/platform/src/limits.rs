@@ -23,7 +23,6 @@ pub fn max_open_files(soft: rlim_t, hard: rlim_t) -> rlim_t {
 }
 
 /// Returns this process's current limit on open files.
-#[doc(hidden)]
 #[must_use]
 pub fn open_files_limit() -> Option<rlim_t> {
     getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft)

@@ -144,7 +144,6 @@ pub fn children() -> Vec<Pid> {
 }
 
 /// Returns a process's descendants, or as many as `MAX_DESCENDANTS`. Needs Linux.
-#[doc(hidden)]
 #[must_use]
 pub fn descendants(process: Pid) -> Vec<Pid> {
     const MAX_DESCENDANTS: usize = 4_096;

@@ -60,7 +60,6 @@ impl Finding {
     }
 
     /// Logs this finding, and leaves it for [`take_reports`].
-    #[doc(hidden)]
     pub fn report(mut self) {
         warn!(file = %self.file.display(), problem = self.problem, "damaged file: {}", self.remedy);
         let (home, relative) = locate(&self.file);

@@ -1,6 +1,5 @@
 //! The host's files: the record log ([`storage`]) and the consensus [`journal`].
 
-#[doc(hidden)]
 pub mod damage;
 pub(crate) mod files;
 pub mod journal;

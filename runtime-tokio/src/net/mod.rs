@@ -117,11 +117,9 @@ fn set_low_latency(stream: &TcpStream) -> io::Result<()> {
 
 /// Maximum number of clients' connections that wait to be accepted. After a failover all clients
 /// connect at once, and with the usual 128 the kernel delays some by seconds and then resets them.
-#[doc(hidden)]
 pub const BACKLOG: u16 = 4_096;
 
 /// Gives a listener for clients a queue of [`BACKLOG`] connections.
-#[doc(hidden)]
 #[cfg(not(madsim))]
 pub fn with_backlog<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
     socket2::SockRef::from(&listener).listen(BACKLOG.into())?;
@@ -129,7 +127,6 @@ pub fn with_backlog<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
 }
 
 /// A simulated listener has no queue to size.
-#[doc(hidden)]
 #[cfg(madsim)]
 pub fn with_backlog<L>(listener: L) -> io::Result<L> {
     Ok(listener)

@@ -133,7 +133,6 @@ impl<S> fmt::Debug for Rooms<S> {
 }
 
 /// Splits an address into the network address and the endpoint name, which is usually empty.
-#[doc(hidden)]
 #[must_use]
 pub fn split(addr: &str) -> (&str, &str) {
     addr.split_once('/').unwrap_or((addr, ""))

@@ -73,7 +73,6 @@ impl Streams {
 
     /// Like [`identify`]. Also returns whether the answer may have been this process's own, because its
     /// listener has accepted a connection meanwhile.
-    #[doc(hidden)]
     pub async fn identify_other(&self, address: &str) -> Option<(NodeId, bool)> {
         let before = self.rooms.accepted.load(Ordering::SeqCst);
         let node = identify(address).await?;
@@ -110,7 +109,6 @@ impl Streams {
 
 /// Returns the node that answers at `address`, without opening a connection to it. The caller applies
 /// the timeout.
-#[doc(hidden)]
 pub async fn identify(address: &str) -> Option<NodeId> {
     let anonymous = Identity::from_seed(&[0; 32]).ok()?;
     let stream = TcpStream::connect(address).await.ok()?;

@@ -36,7 +36,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use crate::net::peer_keys::PeerKeys;
 
 /// Returns the cryptography for all TLS connections.
-#[doc(hidden)]
 #[must_use]
 #[expect(
     deprecated,

@@ -76,7 +76,6 @@ use crate::keys::spare;
 use crate::node::content::shelf::{self, BlobStore};
 pub use old_journal::{OldJournal, has_lost_journal};
 pub use old_replicas::{OLD_REPLICA_FILE, trust_replicas};
-#[doc(hidden)]
 pub use rebuild::awaits_rebuild;
 pub use secondary::home_of;
 use sources::Sources;
@@ -366,7 +365,6 @@ fn open_or_rebuild(path: &Path, sources: &Sources) -> Result<Storage, DataDirErr
 }
 
 /// Restores a damaged key file from its spare copy, if it has one.
-#[doc(hidden)]
 pub fn restore_key(path: &Path) {
     // Reading the key then fails with the better message.
     if let Err(error) = spare::reconcile(path, Sources::read(path).is_some(), false) {

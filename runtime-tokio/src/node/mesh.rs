@@ -242,7 +242,6 @@ impl Node {
     }
 
     /// Returns the removals of members that this node knows.
-    #[doc(hidden)]
     pub async fn removals(&self) -> Result<Removals, NodeError> {
         let removals = |machine: &Machine| {
             machine.store().map_or_default(|store| Removals::of(store.membership()))
@@ -277,7 +276,6 @@ impl Node {
     }
 
     /// Returns whether this node can remove `node`, by its own authority or through the cluster.
-    #[doc(hidden)]
     pub async fn can_remove(&self, node: NodeId) -> Result<bool, NodeError> {
         let me = self.id();
         let outranks = self.handle.query(move |machine, _| {
@@ -287,7 +285,6 @@ impl Node {
     }
 
     /// If no connected member can remove `node`, returns its keys, each with the end of its chain.
-    #[doc(hidden)]
     pub async fn plan_expulsion(
         &self,
         node: NodeId,
@@ -305,7 +302,6 @@ impl Node {
     }
 
     /// Ends the chains of a member that its cluster has expelled.
-    #[doc(hidden)]
     pub async fn expel(&self, ends: Vec<(NodeId, u64)>) -> Result<(), NodeError> {
         for (node, height) in ends {
             self.handle.command(Command::Expel { node, height }).await?;

@@ -31,7 +31,6 @@ pub mod content;
 pub mod data_dir;
 pub mod diff;
 mod edge;
-#[doc(hidden)]
 pub mod follow;
 pub(crate) mod keep;
 pub mod keys;
@@ -41,7 +40,6 @@ pub mod lock;
 pub mod long;
 pub(crate) mod mesh;
 pub mod observe;
-#[doc(hidden)]
 pub mod peers;
 pub mod port;
 #[doc(hidden)]

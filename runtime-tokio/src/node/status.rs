@@ -101,7 +101,6 @@ impl Node {
 
     /// Returns whether corrupt records were found, and the node has since fetched all that its peers
     /// have of them. `status` is a recent [status](Self::quick_status).
-    #[doc(hidden)]
     #[must_use]
     pub fn is_repaired(&self, status: &Status) -> bool {
         let is_complete =
@@ -115,13 +114,11 @@ impl Node {
     }
 
     /// Returns whether the log was damaged at startup, and may still lack records that peers have.
-    #[doc(hidden)]
     pub async fn lacks_records(&self) -> Result<bool, NodeError> {
         Ok(self.about.damaged_at_start > 0 && self.is_recovering().await?)
     }
 
     /// Returns whether the writes in progress reach the disk within `limit`. Queries wait for them.
-    #[doc(hidden)]
     pub async fn is_disk_responsive(&self, limit: std::time::Duration) -> bool {
         tokio::time::timeout(limit, self.handle.query(|_, _| ())).await.is_ok()
     }

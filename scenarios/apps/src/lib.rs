@@ -8,13 +8,11 @@ mod apps;
 mod databases;
 mod etcd;
 mod events;
-#[doc(hidden)]
 pub mod fuzz;
 mod node;
 mod procedures;
 mod replicas;
 mod restores;
-#[doc(hidden)]
 pub mod server;
 mod storage;
 mod supervisors;

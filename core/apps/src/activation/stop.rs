@@ -6,7 +6,6 @@
 //!
 //! Any program that is still [saving] gets more time.
 
-#[doc(hidden)]
 pub mod saving;
 
 use alloc::string::String;
@@ -19,7 +18,6 @@ const MIN_CHECK_US: u64 = 10_000;
 /// The longest pause of a program that counts as saving, in milliseconds.
 const MAX_PAUSE_MS: u64 = 10_000;
 /// A grace period grows to at most this multiple, since a program may ignore the signal and keep writing.
-#[doc(hidden)]
 pub const EXTENSION_FACTOR: u64 = 10;
 
 /// The state of a stop, as the host reports it with [`Command::Stopping`](crate::agent::Command::Stopping).
@@ -63,7 +61,6 @@ impl Grace {
     }
 
     /// Extends the period, because the program is still saving.
-    #[doc(hidden)]
     pub fn on_saving(&mut self, now: Time, waited_us: u64) {
         let excused_us = waited_us.saturating_sub(self.waited_before_us);
         let own_time = Time(now.0.saturating_sub(excused_us));

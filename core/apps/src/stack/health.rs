@@ -161,7 +161,6 @@ impl Judge {
 
     /// Returns the judge of a start. A deploy, which `has_trial`, answers for every container that it has
     /// created. After a failover only the web service counts, because there is no better version to return to.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_start(web: Option<String>, has_trial: bool, earlier: BTreeSet<String>) -> Judge {
         Judge::new(web, has_trial.then_some(earlier))

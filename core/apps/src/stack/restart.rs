@@ -41,11 +41,9 @@ impl Policy {
 }
 
 /// The label with a container's [`Shutdown`], in JSON. The container outlives the file that describes it.
-#[doc(hidden)]
 pub const SHUTDOWN_LABEL: &str = "quorate.shutdown";
 
 /// How a service's container is stopped.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shutdown {
@@ -56,7 +54,6 @@ pub struct Shutdown {
 }
 
 /// A command that runs in a container, with the keys that Compose has for it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hook {

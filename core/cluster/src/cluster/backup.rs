@@ -54,7 +54,6 @@ pub fn first_revision_after_restore(revision: u64, taken: WallTime, now: WallTim
 /// JSON encoder keeps. It assumes that no cluster averages 100,000 entries a second.
 ///
 /// It is lower than what earlier versions chose, so it is not for a backup that they may have restored.
-#[doc(hidden)]
 #[must_use]
 pub fn short_first_revision(revision: u64, taken: WallTime, now: WallTime) -> Option<u64> {
     let elapsed = now.0.saturating_sub(taken.0).checked_mul(REVISIONS_PER_MS)?;

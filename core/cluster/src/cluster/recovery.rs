@@ -130,7 +130,6 @@ impl Cluster {
     }
 
     /// Returns a key of the [local state](Self::local_state). It may not be committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn logged_item(&self, key: &'static str) -> Option<Item> {
         let registry = self.stores_data().then(|| self.registry_with_uncommitted())?.ok()?;

@@ -157,7 +157,6 @@ struct SyncRound {
 
 impl Reconciler {
     /// Sets the times, in Unix milliseconds, after which the entries of revoked keys are discarded.
-    #[doc(hidden)]
     pub fn set_thefts(&mut self, thefts: BTreeMap<NodeId, u64>) {
         self.thefts = thefts;
     }

@@ -119,7 +119,6 @@ impl Tracker {
 
     /// Makes the next capture include `file` even if it is open. It is read at `path` even without a
     /// notification, because writes through a memory mapping cause none.
-    #[doc(hidden)]
     pub fn flush(&mut self, file: (u64, u64), path: Option<Path>) {
         self.flushed.insert(file);
         if let Some(path) = path {
@@ -128,7 +127,6 @@ impl Tracker {
     }
 
     /// Returns whether a change at or above `path` has yet to be captured.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_pending(&self, path: &[u8]) -> bool {
         let mut above = core::iter::successors(Some(path), |path| Some(split(path)?.0));
@@ -136,7 +134,6 @@ impl Tracker {
     }
 
     /// Returns whether any change has yet to be captured.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_pending(&self) -> bool {
         !self.changed.is_empty()

@@ -19,14 +19,12 @@ const MAX_CONTINUED: u64 = 1 << 32;
 
 /// Returns the archive's generation after one more transaction of the same writer. A node begins at a
 /// random one, unless it [continues](is_own_generation) its own.
-#[doc(hidden)]
 #[must_use]
 pub fn next_generation(generation: i64) -> i64 {
     generation.wrapping_add(1)
 }
 
 /// Returns the generation that an archive gets when it is restored, so that no directory continues it.
-#[doc(hidden)]
 #[must_use]
 pub fn restored_generation(generation: i64) -> i64 {
     generation.wrapping_add(0x61c8_8646_80b5_83eb)
@@ -35,7 +33,6 @@ pub fn restored_generation(generation: i64) -> i64 {
 /// Returns whether only this node has written to the archive since its program ended here. `last` is the
 /// last generation that was confirmed then. The transaction after it may have arrived all the same, and
 /// so may those of starts that were interrupted.
-#[doc(hidden)]
 #[must_use]
 pub fn is_own_generation(last: i64, current: i64) -> bool {
     current.wrapping_sub(last).cast_unsigned() < MAX_CONTINUED
@@ -83,7 +80,6 @@ impl Situation {
     /// Returns whether a standby extracts the directory now, as its takeover would. `is_own` is set if
     /// it lies in the node's data directory. Any other may be shared with the primary, or not be
     /// mounted yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn extracts_on_standby(self, is_own: bool) -> bool {
         is_own && !self.awaits_other_node && self.decide() == Action::Extract
@@ -135,7 +131,6 @@ pub fn rereads_all(remembered: &Tree) -> bool {
 
 /// Returns whether extracting an archive with this many entries and bytes would delay a takeover
 /// noticeably.
-#[doc(hidden)]
 #[must_use]
 pub fn is_slow_to_extract(entries: u64, bytes: u64) -> bool {
     entries.saturating_mul(OPEN_BYTES).saturating_add(bytes) >= MIN_STANDBY_BYTES

@@ -10,7 +10,6 @@ use super::record::{OfflineChange, Phase, ReplicaRecord};
 
 /// Why a database cannot be migrated. It has not been changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 #[non_exhaustive]
 pub enum Unfit {
     /// The replica did not close cleanly when the application stopped.
@@ -34,7 +33,6 @@ impl fmt::Display for Unfit {
 /// A migration in progress. It has the record to return to if the file is put back, and any change by hand
 /// that the record does not have yet.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Migration {
     record: ReplicaRecord,
     /// A change by hand that a scrub had sealed.
@@ -49,7 +47,6 @@ pub struct Migration {
 /// # Errors
 ///
 /// Fails if the replica's files cannot be read or written.
-#[doc(hidden)]
 pub fn begin_migration<E: DiskError>(
     disk: &mut impl Disk<E>,
 ) -> Result<Result<Migration, Unfit>, E> {
@@ -82,7 +79,6 @@ pub fn begin_migration<E: DiskError>(
 /// # Errors
 ///
 /// Fails if the replica's files cannot be read or written.
-#[doc(hidden)]
 pub fn finish_migration<E: DiskError>(
     disk: &mut impl Disk<E>,
     Migration { mut record, .. }: Migration,
@@ -106,7 +102,6 @@ pub fn finish_migration<E: DiskError>(
 /// # Errors
 ///
 /// Fails if the replica's files cannot be read or written.
-#[doc(hidden)]
 pub fn undo_migration<D: Disk<E>, E: DiskError>(
     disk: &mut D,
     Migration { mut record, earlier, checksum }: Migration,

@@ -131,7 +131,6 @@ pub fn note_still_in_use<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E>
 /// # Errors
 ///
 /// Fails if the record cannot be read or written.
-#[doc(hidden)]
 pub fn note_stop_after_failure<E: DiskError>(
     disk: &mut impl Disk<E>,
     me: NodeId,
@@ -143,7 +142,6 @@ pub fn note_stop_after_failure<E: DiskError>(
 
 /// Returns whether a closed replica's file may have an operator's change that no other replica has. One whose
 /// record cannot be read may.
-#[doc(hidden)]
 pub fn is_edited<E: DiskError>(disk: &impl Disk<E>) -> bool {
     ReplicaRecord::read_or_lost(disk).map_or(true, |it| it.change.is_some() || it.seal.is_some())
 }
@@ -188,7 +186,6 @@ impl FileFacts {
 
 /// What a scrub can check of a closed replica's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 #[non_exhaustive]
 pub enum AtRest {
     /// It must have the checksum with which the replica closed.
@@ -206,7 +203,6 @@ pub enum AtRest {
 /// # Errors
 ///
 /// Fails if the replica's files cannot be examined.
-#[doc(hidden)]
 pub fn at_rest<E: DiskError>(disk: &impl Disk<E>) -> Result<AtRest, E> {
     let record = ReplicaRecord::read_or_lost(disk)?;
     let file = FileFacts::of(disk)?;
@@ -239,7 +235,6 @@ pub fn at_rest<E: DiskError>(disk: &impl Disk<E>) -> Result<AtRest, E> {
 /// # Errors
 ///
 /// Fails if the replica's files cannot be examined or written.
-#[doc(hidden)]
 pub fn seal_migration<E: DiskError>(
     disk: &mut impl Disk<E>,
     file: Fingerprint,

@@ -198,7 +198,6 @@ impl StandbyFile {
 /// # Errors
 ///
 /// Fails if the file is in use, or if it or the log cannot be read or written.
-#[doc(hidden)]
 pub fn replay_log<E: DiskError>(
     disk: &mut impl Disk<E>,
     log: impl Iterator<Item = Result<(u64, Record), E>>,

@@ -47,7 +47,6 @@ pub fn read(data: &Path) -> Option<String> {
 
 /// Refuses to start a copy of a node that is still running. Both would sign with one key, and lose
 /// their writes. This node must not be listening yet.
-#[doc(hidden)]
 pub async fn check_original_is_gone(data: &Path, me: NodeId) -> Result<(), Failure> {
     bug!(copied_node_is_admitted => return Ok(()));
     let Some(address) = read(data) else { return Ok(()) };
@@ -58,7 +57,6 @@ pub async fn check_original_is_gone(data: &Path, me: NodeId) -> Result<(), Failu
 }
 
 /// Returns once the original of this copy starts at its `former` address. The copy must then stop.
-#[doc(hidden)]
 pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failure {
     let former = former.filter(|it| hosted.node.address() != Some(it));
     bug!(copied_node_is_admitted => return pending().await);

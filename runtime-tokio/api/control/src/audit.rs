@@ -87,7 +87,6 @@ impl Initiator {
     }
 
     /// A call on the listener for etcd clients.
-    #[doc(hidden)]
     #[must_use]
     pub fn etcd(peer: SocketAddr) -> Initiator {
         Initiator {
@@ -255,7 +254,6 @@ pub(super) async fn around<T>(
 }
 
 /// Performs a change that a listener implements itself, and audits it. The listener keeps the result.
-#[doc(hidden)]
 pub async fn change(
     hosted: &Hosted,
     from: Initiator,
@@ -292,7 +290,6 @@ pub fn written(method: &str, path: &str) {
 }
 
 /// Writes the log line of a change, without a record.
-#[doc(hidden)]
 pub fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
     if frequent && !within_rate_limit("") {
         return;

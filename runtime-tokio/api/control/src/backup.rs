@@ -11,7 +11,6 @@ mod app;
 mod audit;
 mod databases;
 mod export;
-#[doc(hidden)]
 pub mod half_restored;
 mod health;
 pub mod increments;

@@ -23,7 +23,6 @@ pub fn directory_of(data: &Path) -> Option<&Path> {
 }
 
 /// Returns the default directory of `quorate dev`. `data` is that of an ordinary node.
-#[doc(hidden)]
 #[must_use]
 pub fn default_directory(data: &Path) -> PathBuf {
     let mut directory = data.components().as_path().as_os_str().to_owned();

@@ -97,7 +97,6 @@ impl From<Stopped> for Failure {
 }
 
 /// The detail of a failure whose cause is a full disk, which has the same code as a failing one.
-#[doc(hidden)]
 pub const DISK_FULL: &str = "disk_full";
 
 fn is_disk_full(error: &NodeError) -> bool {
@@ -178,7 +177,6 @@ fn storage_code(error: &StorageError) -> Code {
 }
 
 /// Explains why the PEM file at `path` has no usable private key.
-#[doc(hidden)]
 pub fn pem_key_error(path: &std::path::Path, error: &dyn std::fmt::Display) -> String {
     match std::fs::read_to_string(path).is_ok_and(|text| text.contains("ENCRYPTED")) {
         true => "the key is encrypted: remove its passphrase with `openssl pkey -in KEY -out NEW`"

@@ -61,7 +61,6 @@ pub(super) async fn list(
 }
 
 /// Fails while the store's log is missing records, so that a partial listing is not reported as complete.
-#[doc(hidden)]
 pub async fn check_complete(node: &Node) -> Result<(), Failure> {
     if node.lacks_records().await? {
         let message = "the result is incomplete: the log is damaged, and is not repaired yet; see `quorate doctor`";

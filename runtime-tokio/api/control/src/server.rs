@@ -35,7 +35,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The beginning of the line with which a connection from another machine names its user.
-#[doc(hidden)]
 pub const PERSON: &str = "person ";
 /// Maximum length of that name, in characters.
 const MAX_PERSON_CHARS: usize = 64;

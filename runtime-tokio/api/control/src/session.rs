@@ -42,13 +42,11 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 static ANNOUNCEMENT: Mutex<Option<String>> = Mutex::new(None);
 
 /// Has this process print `line` to stderr before it changes anything.
-#[doc(hidden)]
 pub fn announce_changes(line: String) {
     *ANNOUNCEMENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(line);
 }
 
 /// Prints that line now, unless it has been printed.
-#[doc(hidden)]
 pub fn announce() {
     if let Some(line) = ANNOUNCEMENT.lock().unwrap_or_else(PoisonError::into_inner).take() {
         // The command must not fail for a closed stderr.
@@ -366,7 +364,6 @@ fn is_in_use(data: &Path) -> bool {
 }
 
 /// If root runs this process on another user's data directory, switches to that user.
-#[doc(hidden)]
 pub fn act_as_owner(data: &Path) -> Result<(), Failure> {
     let switched = quorate_platform::users::act_as_owner(data).map_err(|error| {
         let message = format!("cannot act as the owner of {}: {error}", data.display());

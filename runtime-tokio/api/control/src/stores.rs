@@ -167,7 +167,6 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
 }
 
 /// Leaves out the connections whose peers do not answer.
-#[doc(hidden)]
 pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
     let (peers, metrics) = hosted.node.peers().await?;
     let silent = peers.iter().filter(|it| !it.open && metrics.links.contains_key(&it.node));

@@ -61,14 +61,12 @@ mod url;
 mod users;
 mod watch;
 
-#[doc(hidden)]
 pub use authority::Masker;
 pub use decode::decode_requests;
 pub use listener::Server;
 pub use options::Config;
 pub use registry::Driver;
 pub use tls::TlsFiles;
-#[doc(hidden)]
 pub use {
     maintenance::VERSION,
     options::{Endpoint, Options, Peer, Retention},

@@ -41,7 +41,6 @@ pub fn openapi_document() -> &'static serde_json::Value {
 }
 
 /// Returns the commands that have an operation.
-#[doc(hidden)]
 pub fn commands() -> impl Iterator<Item = &'static str> {
     operations().flat_map(|operation| operation.cli).copied()
 }

@@ -185,7 +185,6 @@ impl Capture {
     }
 
     /// Returns the state as of the last poll, for [`Replica::take_captured`].
-    #[doc(hidden)]
     #[must_use]
     pub fn captured(&self) -> Captured {
         let recent = self.logged.keys().chain(&self.unwritten).copied().collect();

@@ -65,7 +65,6 @@ impl Folder {
     }
 
     /// Like `tidy_around`, for several times.
-    #[doc(hidden)]
     pub fn tidy_around_all(
         &self,
         retention: &Retention,
@@ -80,13 +79,11 @@ impl Folder {
 
     /// Merges each hour's changes into one file, for the hours before `before_ms`. The states at
     /// `exact_ms` are not merged with later ones.
-    #[doc(hidden)]
     pub fn merge_hours(&self, before_ms: u64, exact_ms: &[u64]) -> Result<(), Error> {
         self.merge_periods(HOURS, HOUR_MS, before_ms, exact_ms)
     }
 
     /// Returns the time of the last state that ends a merged hour, or 0.
-    #[doc(hidden)]
     pub fn hourly_until_ms(&self) -> Result<u64, Error> {
         let last = self.items()?.into_iter().rfind(|item| item.level == HOURS);
         last.map_or(Ok(0), |item| Ok(item.header()?.at_ms))

@@ -83,7 +83,6 @@ fn gap_after(items: &[ChangeFile]) -> Option<u64> {
 
 impl Folder {
     /// Returns whether the state after `state` is missing, although later ones exist.
-    #[doc(hidden)]
     pub fn has_gap_after(&self, state: u64) -> Result<bool, Error> {
         // One listing may overlap with a compaction.
         let look = || self.items().map(|items| gap_after(&items) == Some(state));

@@ -64,7 +64,6 @@ mod survey;
 
 pub use backup::copy_backup;
 pub use capture::{Capture, Change, Reach};
-#[doc(hidden)]
 pub use closed::PartialChecksum;
 pub use compaction::Retention;
 pub use copy::Copy;
@@ -79,5 +78,4 @@ pub use origin::{checksum_after, goes_on_from};
 pub use pace::{PacedFile, evict_part};
 pub use prepare::create_empty;
 pub use replica::{Pages, Replica};
-#[doc(hidden)]
 pub use sums::Captured;

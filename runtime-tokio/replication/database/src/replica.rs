@@ -62,7 +62,6 @@ impl Replica {
     /// Like [`take`](Self::take), but reads only the pages that were written since the WAL last
     /// restarted. The others are assumed to have their `captured` checksums, so damage to them is
     /// found by a later verification, and is never taken for a commit.
-    #[doc(hidden)]
     pub fn take_captured(path: &Path, captured: &Captured) -> Result<Option<Replica>, Error> {
         Replica::take_known(path, Some(captured))
     }
@@ -153,7 +152,6 @@ impl Replica {
 
     /// Keeps [`Capture::follow`](crate::Capture::follow) from reading the file, for a caller that
     /// verifies it afterwards.
-    #[doc(hidden)]
     pub fn skip_verification(&mut self) {
         self.is_verified = true;
     }

@@ -101,7 +101,6 @@ pub struct Pages {
 }
 
 /// What a capture knew about its database when it ended.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Captured {
     pub(crate) page_size: u32,

@@ -105,7 +105,6 @@ impl Archiver {
 
     /// Like [`start`](Self::start). With `is_strict`, the start and each capture fail rather than warn of data
     /// that a failover would lose.
-    #[doc(hidden)]
     pub fn start_with(
         config: &Config,
         is_strict: bool,
@@ -181,7 +180,6 @@ impl Archiver {
 
     /// Makes the next capture include a file that the program is fsyncing. `path` is its name in the
     /// program.
-    #[doc(hidden)]
     pub fn flush(&mut self, id: (u64, u64), path: Option<&std::path::Path>) {
         let path = path.filter(|it| !self.local.config.excludes(it));
         // Notifications report any other file.
@@ -192,7 +190,6 @@ impl Archiver {
     }
 
     /// Notes that the commits to `wal` wait for a capture. Returns false if that file is excluded.
-    #[doc(hidden)]
     pub fn note_commit(&mut self, wal: &std::path::Path) -> bool {
         // A path that seems to be outside may lead into the directories in a container.
         let is_excluded = self.local.config.excludes(wal);
@@ -209,7 +206,6 @@ impl Archiver {
 
     /// Decides whether the program may do this to the file that it knows as `path`, in the `directory` with these
     /// device and inode numbers. Returns `None` if the file is outside the directories, as of the last capture.
-    #[doc(hidden)]
     pub fn admits(
         &mut self,
         attempt: Attempt<'_>,
@@ -221,13 +217,11 @@ impl Archiver {
     }
 
     /// Returns the last refusal of [`admits`](Self::admits) since the previous call.
-    #[doc(hidden)]
     pub fn take_refusal(&mut self) -> Option<Error> {
         self.local.refused.take()
     }
 
     /// Reports the first warning that `check` returns for a path, which is relative to its directory.
-    #[doc(hidden)]
     pub fn check_names(
         &mut self,
         check: impl Fn(&std::path::Path) -> Option<String> + Send + Sync + 'static,
@@ -307,7 +301,6 @@ impl Archiver {
 
     /// Compares about a megabyte of the files with the archive. `index` counts their chunks. The next
     /// [`start`](Self::start) restores a damaged file.
-    #[doc(hidden)]
     pub fn verify(&mut self, index: u64) -> Verified {
         let mut all = self.verify_step(index);
         if all.damaged.is_none() {
@@ -366,7 +359,6 @@ impl Archiver {
     }
 
     /// Returns one warning for each kind of file that a failover could lose.
-    #[doc(hidden)]
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let deleted = self.local.roots.iter().find(|root| !root.path.exists()).map(|root| format!(
@@ -432,7 +424,6 @@ impl Archiver {
 
     /// Ends after `error`, and returns it. Unless the directories have caused it, the next start on this
     /// node imports what the archive lacks, provided that nothing else has changed the archive.
-    #[doc(hidden)]
     #[must_use]
     pub fn abandon(mut self, error: String) -> String {
         let progress = &mut |_, _| Ok(());

@@ -77,7 +77,6 @@ impl Config {
 
     /// Returns a subdirectory in which the node's user could not replace files, such as one that root
     /// has created. Only the first entries are examined.
-    #[doc(hidden)]
     #[must_use]
     pub fn find_foreign_directory(&self) -> Option<PathBuf> {
         let user = Some(geteuid()).filter(|it| !it.is_root())?;

@@ -49,20 +49,14 @@ mod watch;
 mod watch;
 mod writers;
 
-#[doc(hidden)]
 pub use archive::{count_entries, is_archive, mark_restored, used_bytes};
 pub use archiver::Archiver;
 pub use config::{Config, Progress};
-#[doc(hidden)]
 pub use draft::Draft;
 pub use draft::create_archive;
-#[doc(hidden)]
 pub use error::Error;
 pub use quarantine::latest_quarantine;
-#[doc(hidden)]
 pub use refusals::Attempt;
 pub use root::create_directory;
-#[doc(hidden)]
 pub use standby::{StandbyCheck, extract_on_standby};
-#[doc(hidden)]
 pub use verify::Verified;

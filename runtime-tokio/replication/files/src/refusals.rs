@@ -13,7 +13,6 @@ use crate::warnings::Warning;
 
 /// What a program is about to do to a file, and which no capture would replicate in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Attempt<'a> {
     /// It writes with `O_SYNC`, `O_DSYNC` or `RWF_DSYNC`.
     SynchronousWrite,

@@ -87,7 +87,6 @@ impl Commit {
     }
 
     /// Returns what else than a database the call makes durable.
-    #[doc(hidden)]
     #[must_use]
     pub fn flush(&self) -> Option<&Flush> {
         self.flush.as_ref()
@@ -108,7 +107,6 @@ impl Commit {
     pub fn refuse(self) {}
 
     /// Makes the call fail with `EOPNOTSUPP`, as on a file system that does not support it.
-    #[doc(hidden)]
     pub fn refuse_as_unsupported(self) {
         let take = |held: &Arc<Mutex<Option<Held>>>| {
             held.lock().unwrap_or_else(PoisonError::into_inner).take()

@@ -212,7 +212,6 @@ impl CommitGate {
     }
 
     /// Adds the time for which this gate blocks calls to `waits`.
-    #[doc(hidden)]
     pub fn count_waits(&mut self, waits: Waits) {
         self.waits = Some(waits);
     }

@@ -120,7 +120,6 @@ impl CommitGate {
     pub fn set_barrier(&mut self, _: impl Fn() -> io::Result<()> + Send + Sync + 'static) {}
 
     /// Does nothing.
-    #[doc(hidden)]
     pub fn count_waits(&mut self, _: crate::Waits) {}
 
     /// Returns `None`, because no commit is ever blocked on this platform.
@@ -146,7 +145,6 @@ impl Commit {
     }
 
     /// Returns `None`.
-    #[doc(hidden)]
     #[must_use]
     pub fn flush(&self) -> Option<&crate::Flush> {
         None
@@ -165,7 +163,6 @@ impl Commit {
     pub fn refuse(self) {}
 
     /// Does nothing.
-    #[doc(hidden)]
     pub fn refuse_as_unsupported(self) {}
 }
 

@@ -66,7 +66,6 @@ pub use restart::Restarter;
 #[cfg(target_os = "linux")]
 pub use restart::try_wait_any;
 pub use system::{Gate, Held};
-#[doc(hidden)]
 pub use waits::Waits;
 
 /// What a blocked call makes durable, if it is no database's WAL.

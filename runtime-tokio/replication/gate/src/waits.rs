@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 /// The time during which at least one call was blocked. Clones share it.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct Waits(Arc<Mutex<Tally>>);
 
 #[derive(Debug, Default)]

@@ -125,7 +125,6 @@ impl Apps {
     }
 
     /// Returns the directories in which the applications on this node, or `only` one, have their data.
-    #[doc(hidden)]
     pub async fn data_directories(&self, only: Option<&Name>) -> Vec<PathBuf> {
         let view = Registry::new(self.node.cluster()).heard().await.unwrap_or_default();
         let folder = &self.node_context.folder;

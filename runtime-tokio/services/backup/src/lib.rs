@@ -47,7 +47,6 @@ pub use envelope::Passphrase;
 pub use error::Error;
 pub use increments::{Increment, IncrementWriter};
 pub use location::Location;
-#[doc(hidden)]
 pub use location::check_spelling;
 pub use manifest::{Contents, FileOwner, Manifest, Origin, Part};
 pub use repository::{Listing, PartReader, Repository};

@@ -85,7 +85,6 @@ impl Location {
 /// # Errors
 ///
 /// Says what is wrong with it.
-#[doc(hidden)]
 pub fn check_spelling(path: &OsStr) -> Result<(), &'static str> {
     let path = path.as_bytes();
     let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();

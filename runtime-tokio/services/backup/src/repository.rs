@@ -63,7 +63,6 @@ impl Repository {
     /// # Errors
     ///
     /// Fails if the file is not a backup.
-    #[doc(hidden)]
     pub async fn from_file(file: std::fs::File, label: &str) -> Result<Repository, Error> {
         let label = label.into();
         let backend =

@@ -18,7 +18,6 @@ extern crate quorate_madsim_tokio as tokio_util;
 
 mod following;
 mod links;
-#[doc(hidden)]
 pub mod planted;
 mod publishing;
 mod traces;

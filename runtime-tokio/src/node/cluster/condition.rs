@@ -109,7 +109,6 @@ impl Cluster {
 
     /// Like [`status`](Self::status) for a cluster of Quorate's own, but does not wait for the disk.
     /// It is for monitoring, because a power failure may undo what it shows.
-    #[doc(hidden)]
     pub async fn volatile_status(&self) -> Result<Status, ClusterError> {
         Ok(self.handle.peek(|machine| machine.cluster().status()).await?)
     }

@@ -29,7 +29,6 @@ impl Cluster {
     /// # Errors
     ///
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
-    #[doc(hidden)]
     pub async fn logged_item(&self, key: &'static str) -> Result<Option<Item>, ClusterError> {
         let cluster = self.handle.query(|machine, _| machine.cluster().clone()).await?;
         Ok(cluster.logged_item(key))

@@ -318,7 +318,6 @@ fn quarantine_inside(dir: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns whether the node in the data directory `path` once had a journal, and has lost it.
-#[doc(hidden)]
 #[must_use]
 pub fn has_lost_journal(path: &Path) -> bool {
     fs::read(path.join(OLD_JOURNAL_FILE)).is_ok_and(|note| note == LOST_NOTE)

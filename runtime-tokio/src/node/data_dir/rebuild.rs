@@ -26,7 +26,6 @@ pub(crate) const FETCHING: &str =
     "the intact records are kept, and the others are fetched from the store's members";
 
 /// Returns whether the log in `dir` is rebuilt when it is next opened.
-#[doc(hidden)]
 #[must_use]
 pub fn awaits_rebuild(dir: &Path) -> bool {
     (dir.join(MARKER).exists() || !dir.join(FILE_NAME).exists()) && Sources::read(dir).is_some()

@@ -74,7 +74,6 @@ impl Cluster {
 
     /// Returns whether new entries must wait for the file that is being written. The limit includes
     /// the size of the state, because a larger base takes longer to write.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_log_full(&self) -> bool {
         let Some(Compacting::Files(compaction)) = &self.compacting else { return false };

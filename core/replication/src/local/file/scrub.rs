@@ -9,7 +9,6 @@ use crate::local::disk::{Disk, DiskError, Probe, ReplicaError, check_untouched, 
 
 /// Maximum size of a database that is verified before its program starts, in bytes. Reading a larger
 /// one would make a switchover's duration depend on its size.
-#[doc(hidden)]
 pub const MAX_BLOCKING_VERIFY_BYTES: u64 = 64 << 20;
 
 impl ReplicaFile {

@@ -134,7 +134,6 @@ async fn open(hosted: &Hosted, node: NodeId) -> io::Result<BufReader<Stream>> {
 }
 
 /// Performs the restores that other members of the cluster forward, until it is dropped.
-#[doc(hidden)]
 pub async fn serve(hosted: Hosted) {
     let Some(mut incoming) = hosted.joining.as_ref().map(|it| it.streams().listen(ROOM)) else {
         return;

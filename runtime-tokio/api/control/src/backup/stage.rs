@@ -65,7 +65,6 @@ pub fn min_revision(listing: &Listing) -> u64 {
 
 /// Like [`min_revision`], but also higher than the longer revisions of a cluster that was restored
 /// from an earlier version's backup at this location.
-#[doc(hidden)]
 pub async fn first_revision(repository: &Repository, listing: &Listing) -> Result<u64, Failure> {
     let mut first = min_revision(listing);
     for backup in &listing.backups {

@@ -23,7 +23,6 @@ fn of_items(items: &[Option<Item>; 2]) -> Option<Incomplete> {
 }
 
 /// Returns why a copy of the registry is not whole.
-#[doc(hidden)]
 #[must_use]
 pub fn of_snapshot(state: &RegistrySnapshot) -> Option<Incomplete> {
     of_items(&KEYS.map(|key| match state.registry().query(&Query::Get { key: key.into() }) {

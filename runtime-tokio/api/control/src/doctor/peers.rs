@@ -62,7 +62,6 @@ fn streams(hosted: &Hosted) -> Option<&Streams> {
 }
 
 /// Answers the other members, until it is dropped.
-#[doc(hidden)]
 pub async fn serve(hosted: Hosted) {
     let Some(mut incoming) = streams(&hosted).map(|it| it.listen(ROOM)) else { return };
     let requests = futures_util::stream::unfold(&mut incoming, |incoming| async {

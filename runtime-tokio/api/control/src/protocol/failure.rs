@@ -6,7 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The key in a failure's detail that marks a request for which a node is too old.
-#[doc(hidden)]
 pub const OUTDATED: &str = "outdated";
 
 /// The failure of a command: the process's exit code and a one-sentence message.

@@ -17,7 +17,6 @@ const SLOW_WAIT: Duration = Duration::from_millis(500);
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Fails if the node's disk hangs, since a report would wait for it.
-#[doc(hidden)]
 pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
     if !hosted.running {
         return Ok(());
@@ -75,7 +74,6 @@ async fn check_volumes(hosted: &Hosted, stores: Vec<PathBuf>) -> Result<(), Fail
 }
 
 /// Like [`check_disk`], and also fails if a secondary store's disk or another volume hangs.
-#[doc(hidden)]
 pub async fn check_all_disks(hosted: &Hosted) -> Result<(), Failure> {
     check_disk(hosted).await?;
     if !hosted.running {
@@ -95,7 +93,6 @@ pub async fn check_all_disks(hosted: &Hosted) -> Result<(), Failure> {
 
 /// Returns the result of `report`, or fails once the disks have held it up for too long. A report makes
 /// dozens of queries, each of which waits for an fsync.
-#[doc(hidden)]
 pub async fn unless_disk_stalls<T>(
     hosted: &Hosted,
     report: impl Future<Output = T>,

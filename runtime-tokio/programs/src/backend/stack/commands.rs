@@ -20,7 +20,6 @@ pub const RELEASE: &str = "--release";
 /// Removes the services that do not run beside a release command in the service that follows.
 pub const BEFORE_RELEASE: &str = "--before-release";
 /// Restarts the service that follows.
-#[doc(hidden)]
 pub const RESTART: &str = "--restart";
 
 /// Returns the variable that marks a command's processes. An engine cannot signal those of an `exec`.

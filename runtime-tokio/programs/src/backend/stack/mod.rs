@@ -224,7 +224,6 @@ impl Snapshot {
 }
 
 /// Returns the name under which a service's output is kept, beside that of the jobs.
-#[doc(hidden)]
 #[must_use]
 pub fn output_name(service: &str) -> Name {
     let name = format!("service-{:.16}", blake3::hash(service.as_bytes()).to_hex().as_str());

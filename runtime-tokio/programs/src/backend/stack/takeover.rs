@@ -11,7 +11,6 @@ use super::containers::{self, Inspected, call, escape, get};
 use super::{Result, Stack, StackError, find_compose};
 
 /// A project under plain Compose.
-#[doc(hidden)]
 pub struct Original {
     /// The handle for its containers, which only differs from a stack's by its name.
     project: Stack,

@@ -157,17 +157,14 @@ impl Databases {
 }
 
 impl Database {
-    #[doc(hidden)]
     pub fn set_context(&self, others: ReplicaContext) {
         self.context.send_modify(|context| context.others = others);
     }
 
-    #[doc(hidden)]
     pub fn report_warnings(&self, warnings: &[String]) {
         self.context.send_modify(|context| warnings.clone_into(&mut context.warnings));
     }
 
-    #[doc(hidden)]
     pub fn report_files(&self, status: &str) {
         self.context.send_modify(|context| status.clone_into(&mut context.files));
     }
@@ -180,7 +177,6 @@ impl Database {
             .send_if_modified(|it| std::mem::replace(&mut it.snapshot, status.clone()) != status);
     }
 
-    #[doc(hidden)]
     pub fn register(&self, set: Registered) {
         self.registered.send_replace(Some(set));
     }

@@ -66,7 +66,6 @@ pub(super) fn broken_seal(seal: Seal) -> &'static str {
 
 impl Damage {
     /// Returns what the operator must do, if no other replica has the file's contents yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn manual_remedy(&self) -> Option<String> {
         remedy(&self.what, &self.app)

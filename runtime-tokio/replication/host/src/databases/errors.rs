@@ -22,7 +22,6 @@ use super::pending_restore::ReplaceError;
 pub(crate) type Result<T, E = DatabaseError> = std::result::Result<T, E>;
 
 /// Why an operation on a database's replica, its history or its standby has failed.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
     /// An operation has ended with this message, which `core` passes on to the supervisor as text.

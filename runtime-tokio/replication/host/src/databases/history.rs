@@ -100,7 +100,6 @@ pub(crate) type Requests =
 
 impl Database {
     /// Records the current state in the history, so that a restore to this moment is exact.
-    #[doc(hidden)]
     pub async fn record_restore_point(&self) -> Result<()> {
         if self.spec.retention.is_zero() {
             return Ok(());

@@ -352,7 +352,6 @@ impl Database {
 
     /// Returns the replica in `open` that matches the definition, or else a handle to the closed
     /// replica.
-    #[doc(hidden)]
     pub fn find(
         node_context: &NodeContext,
         open: Vec<Database>,
@@ -379,7 +378,6 @@ impl Database {
 
     /// Returns the paths that belong to the program's user: the database's files, and the
     /// directories that this node created for them.
-    #[doc(hidden)]
     pub fn owned_paths(&self) -> Vec<PathBuf> {
         let DatabaseSpec { path, folder, .. } = &*self.spec;
         let files = ["", "-wal", "-shm"].map(|suffix| quarantine::with_suffix(path, suffix));
@@ -433,7 +431,6 @@ impl Database {
     }
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
-    #[doc(hidden)]
     pub async fn perform(&self, operation: Operation) -> Result<()> {
         if !self.is_volume() {
             return self.perform_with(operation, |wait| wait).await;
@@ -465,7 +462,6 @@ impl Database {
     }
 
     /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
-    #[doc(hidden)]
     pub async fn commit(&self, lag: &Mutex<Lag>) -> Result<()> {
         let relax = |wait| {
             let Wait::Commit(txid) = wait else { return wait };

@@ -37,7 +37,6 @@ fn takes_writes(directory: &Path) -> bool {
 impl Database {
     /// Performs a [`Task::Probe`](quorate_core::supervisor::Task::Probe). The future does not keep
     /// the replica open. A file archive's probe also covers the `definition`'s directories.
-    #[doc(hidden)]
     pub fn probe(
         &self,
         definition: Option<&Definition>,

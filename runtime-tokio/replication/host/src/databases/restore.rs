@@ -78,14 +78,12 @@ impl Database {
     }
 
     /// Returns the time up to which a database's restore points have been merged into one an hour, or 0.
-    #[doc(hidden)]
     pub async fn hourly_until_ms(&self) -> Result<u64> {
         let folder = Folder::beside_its_writer(&self.spec.history_dir);
         blocking(move || Ok(folder.hourly_until_ms()?)).await
     }
 
     /// Returns the period of which a volume with these `tiers` keeps one restore point at an age, or else 0.
-    #[doc(hidden)]
     #[must_use]
     pub fn period_ms(&self, tiers: Tiers, age_ms: u64) -> u64 {
         if self.is_volume() { volume::history::retention(tiers).period_ms(age_ms) } else { 0 }
@@ -151,7 +149,6 @@ impl Database {
     /// # Errors
     ///
     /// The message states what failed, and whether the volume was changed.
-    #[doc(hidden)]
     pub async fn import_volume(&self, import: Import, timeout: Duration) -> Result<()> {
         self.change_offline(Change::Import(Box::new(import)), timeout).await
     }
@@ -226,7 +223,6 @@ impl Database {
     }
 
     /// Returns whether a restore is being prepared, or waits for the program's next start.
-    #[doc(hidden)]
     pub fn has_pending_restore(&self) -> bool {
         self.pending_restore.exists()
     }

@@ -342,7 +342,6 @@ fn scrub_history(
 
 impl Database {
     /// Returns the parts to scrub, each with a name that is unique on this node.
-    #[doc(hidden)]
     pub fn parts(&self) -> Vec<(String, DatabasePart)> {
         let name = format!("{}/database/{}", self.spec.app, self.spec.name);
         let mut parts = vec![(format!("{name}/log"), DatabasePart::Log(self.clone()))];
@@ -358,14 +357,12 @@ impl Database {
     }
 
     /// Returns the scrubber's requests about the directories of this archive, while its program runs.
-    #[doc(hidden)]
     pub fn directory_checks(&self) -> mpsc::Receiver<DirectoryCheck> {
         let (sender, receiver) = mpsc::channel(1);
         self.watchdog.send_replace(Some(sender));
         receiver
     }
 
-    #[doc(hidden)]
     pub fn directory_damage(&self) -> DamageReporter {
         self.node_context.damage.reporter(&self.spec.app, &self.spec.folder.join("files"))
     }

@@ -29,7 +29,6 @@ const BUFFER: usize = 256 << 10;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state that a backup has, against which the next increment is made.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Baseline(pub(super) State);
 
@@ -51,7 +50,6 @@ impl Database {
     /// # Errors
     ///
     /// Fails if the replica is closed or cannot be read.
-    #[doc(hidden)]
     pub async fn increment(
         &self,
         since: Baseline,

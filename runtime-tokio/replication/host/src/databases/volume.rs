@@ -297,13 +297,11 @@ impl Database {
     }
 
     /// Sets the definition with which the volumes are next mounted.
-    #[doc(hidden)]
     pub fn set_definition(&self, definition: Arc<Definition>) {
         self.context.send_modify(|context| context.definition = Some(definition));
     }
 
     /// Returns the barrier of the volumes' file system, while that is mounted.
-    #[doc(hidden)]
     pub fn barrier(&self) -> Option<Barrier> {
         self.volume().ok()?.mounts.barrier()
     }

@@ -53,7 +53,6 @@ impl std::fmt::Debug for ZoneTicket {
 
 impl ZoneTicket {
     /// Contacts the issuing cluster, trying each of its nodes in turn.
-    #[doc(hidden)]
     pub async fn meet(&self, streams: &Streams) -> Result<Met, ZoneError> {
         let mut last = ZoneError::EmptyTicket;
         for gate in &self.gates {

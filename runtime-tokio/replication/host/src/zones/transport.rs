@@ -156,7 +156,6 @@ impl IncomingRequest {
 }
 
 /// Returns whether a node of another zone accepts a connection within `limit`.
-#[doc(hidden)]
 pub async fn is_reachable(streams: &Streams, gate: &Gate, limit: Duration) -> bool {
     let room = format!("{}/{ROOM}", gate.address);
     matches!(timeout(limit, streams.open(&room, gate.node.0)).await, Ok(Ok(_)))

@@ -23,7 +23,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 impl Instances {
     /// Returns what `node` has under the name `image`. With `fetches` it first pulls a tag, or gets a
     /// pinned image that it is missing.
-    #[doc(hidden)]
     pub async fn find_image(
         &self,
         node: NodeId,
@@ -44,7 +43,6 @@ impl Instances {
     }
 
     /// Returns whether `node` can pull a pinned image that it already has.
-    #[doc(hidden)]
     pub async fn is_in_registry(&self, node: NodeId, image: &str) -> bool {
         let confirmed = if node == self.node.id() {
             confirm(image).await

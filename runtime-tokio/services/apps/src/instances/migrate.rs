@@ -42,7 +42,6 @@ enum Error {
 impl Instances {
     /// Starts a migration on this node, which must be in sync. It waits up to `timeout` for a program that is
     /// still stopping. Dropping the result kills the command, and undoes the migration.
-    #[doc(hidden)]
     pub async fn migrate(
         &self,
         definition: Definition,

@@ -39,7 +39,6 @@ enum Inquiry {
 
 impl Instances {
     /// Returns the `VOLUME` paths of those of `images` that `node` has.
-    #[doc(hidden)]
     pub async fn image_volumes(
         &self,
         node: NodeId,
@@ -49,13 +48,11 @@ impl Instances {
     }
 
     /// Returns what `node` has of the data in `plan`.
-    #[doc(hidden)]
     pub async fn survey(&self, node: NodeId, plan: Plan) -> Result<Found, Refusal> {
         self.inquire(node, Inquiry::Data(Box::new(plan)), SURVEY_TIMEOUT).await
     }
 
     /// Returns the questions about a version's files, if `node` runs the stack.
-    #[doc(hidden)]
     pub async fn compare_files(
         &self,
         node: NodeId,

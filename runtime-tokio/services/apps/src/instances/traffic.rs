@@ -39,7 +39,6 @@ pub struct AppTraffic {
     /// The requests that the ingress has answered with an error of its own.
     pub failed: AtomicU64,
     /// The entries of the access log that are not written yet.
-    #[doc(hidden)]
     pub log: Buffer,
     history: Mutex<History>,
 }

@@ -85,7 +85,6 @@ impl Instances {
 
     /// Like [`connect`](Self::connect), for any destination. With `is_read_only` the connection is for
     /// requests that change nothing, whose responses do not wait for the replicas.
-    #[doc(hidden)]
     pub async fn connect_to(
         &self,
         node: NodeId,

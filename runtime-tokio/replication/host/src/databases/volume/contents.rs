@@ -393,7 +393,6 @@ impl Database {
     /// # Errors
     ///
     /// Fails if this node has no in-sync replica.
-    #[doc(hidden)]
     pub async fn archive_volumes(&self) -> Result<(u64, File, Baseline)> {
         let borrowed = self.borrow_volume().await?;
         let view = Arc::new(borrowed.volume.current_view().await?);
@@ -418,7 +417,6 @@ impl Database {
     /// # Errors
     ///
     /// Fails if this node does not have that state, or the files cannot be copied. Nothing is left then.
-    #[doc(hidden)]
     pub async fn export_volume(&self, export: Export) -> Result<Option<u64>> {
         detached(export_from(self.borrow_volume().await?, export)).await
     }
