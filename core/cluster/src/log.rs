@@ -445,14 +445,18 @@ impl Log {
     fn start(&mut self, step: &mut LogStep<'_>) {
         assert!(!self.gap, "the journal is missing records that no snapshot covers");
         self.started = true;
+
         // This node does not remember which leader it acknowledged before the restart, so it waits
         // as if it had just acknowledged one.
         let until = step.cx.now.after_us(self.base_timing.election_us.max(self.reserved_us));
         self.bound = Some(LeaderStickiness { leader: None, until });
         bug!(restart_forgets_its_answers => self.bound = None);
         self.on_alive(step.cx.now);
+
+        // A snapshot covers only committed entries, and the parent gets it instead of them.
         self.commit = self.commit.max(self.entries.base().index);
         self.emitted = self.emitted.max(self.entries.base().index);
+
         self.schedule_campaign(step);
         if let Some(snapshot) = &self.snapshot {
             step.fx.emit(Event::Restore(Box::new(snapshot.clone())));
@@ -475,6 +479,7 @@ impl Log {
             self.write(step, after, entries);
             return true;
         }
+
         let agrees = |(n, entry): &(usize, &Entry)| {
             let index = after + 1 + *n as u64;
             index <= self.entries.base().index || self.entries.ballot(index) == Some(entry.ballot)
@@ -485,10 +490,12 @@ impl Log {
         if same == entries.len() {
             return true;
         }
+
         // A correct leader never contradicts committed entries.
         if from < self.commit || from > self.entries.last_index() {
             return false;
         }
+
         self.write(step, from, entries.after(same));
         true
     }
@@ -499,6 +506,7 @@ impl Log {
         if entries.is_empty() {
             return;
         }
+
         self.entries.truncate(after);
         self.entries.push(entries.clone());
         step.fx.persist(Record::Entries { from: after + 1, entries });
@@ -544,6 +552,7 @@ impl Log {
         if message.number() > self.highest_number().saturating_add(MAX_BALLOT_JUMP) {
             return;
         }
+
         match message {
             Message::Ask { ballot } => self.on_ask(step, from, ballot),
             Message::Answer { ballot, granted, promised } => {
@@ -622,14 +631,17 @@ impl Machine for Log {
                     self.gap = true;
                     return;
                 }
+
                 self.entries.truncate(from - 1);
                 self.entries.push(entries);
                 self.promised = self.promised.max(self.entries.last().ballot);
             }
+
             Record::Snapshot(checkpoint) => {
                 let Checkpoint { snapshot, promised, tail } = *checkpoint;
                 self.gap = false;
                 self.promised = self.promised.max(promised);
+
                 self.entries.reset(snapshot.at, snapshot.members.clone());
                 tail.into_iter().for_each(|page| self.entries.push(page));
                 self.commit = snapshot.at.index;
@@ -641,6 +653,7 @@ impl Machine for Log {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         let step = &mut LogStep { cx, fx };
         let due = self.delays.as_ref().and_then(|_| self.deadline());
+
         // This input may have been delayed, so first check whether the leader's lease is still
         // valid.
         self.expire(step);
@@ -652,6 +665,7 @@ impl Machine for Log {
         if !matches!(input, Input::Command(Command::Alive)) {
             self.check_deadlines(step);
         }
+
         match input {
             Input::Start => self.start(step),
             Input::Message { from, message } => self.on_message(step, from, message),
@@ -660,6 +674,8 @@ impl Machine for Log {
             // Link changes are ignored, because every reply has its own timeout.
             Input::Link { .. } => {}
         }
+
+        // Any input may have added entries or advanced the commit index.
         self.continue_repair(step);
         self.announce_commit(step);
         self.emit_committed(step);

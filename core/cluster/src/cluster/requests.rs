@@ -127,6 +127,7 @@ impl Requests {
     /// An idempotent request retains its number, so that a slow answer still counts.
     fn requeue(&mut self, serial: u64, pause: Option<Time>) {
         let Some(mut waiting) = self.take(serial) else { return };
+
         let keeps_serial = waiting.request.is_idempotent();
         bug!(an_old_no_is_believed => let keeps_serial = true);
         let serial = if keeps_serial {
@@ -135,8 +136,11 @@ impl Requests {
             self.serial += 1;
             self.serial
         };
-        (waiting.submitted_to, waiting.repeat_ms, waiting.retried) =
-            (SubmittedTo::Nobody, REPEAT_MS, true);
+
+        waiting.submitted_to = SubmittedTo::Nobody;
+        waiting.repeat_ms = REPEAT_MS;
+        waiting.retried = true;
+
         self.timers.insert((waiting.timer, serial));
         self.waiting.insert(serial, waiting);
         match pause {
@@ -201,6 +205,8 @@ impl Cluster {
         if let Err(error) = self.admits(&request) {
             return step.emit_now(Event::Answer { ticket, result: Err(error) });
         }
+
+        // These two need no leader, and are answered at once.
         if let Request::Query { query, read: Read::Local } = &request {
             let result = match self.stores_data() {
                 true => self.registry.query(query).map_err(Error::from),
@@ -212,26 +218,26 @@ impl Cluster {
             let result = Ok(Reply::Done { revision: self.registry.revision() });
             return step.emit_now(Event::Answer { ticket, result });
         }
+
         if let Request::Change(Command::Grant { node, .. }) = &mut request {
             *node = step.cx.me;
         }
+
         let deadline = step.cx.now.after_ms(timeout_ms.min(MAX_TIMEOUT_MS));
         self.requests.serial += 1;
         let serial = self.requests.serial;
-        let (with, again, timer) = (SubmittedTo::Nobody, false, deadline);
-        let repeat_ms = REPEAT_MS;
         let waiting = PendingRequest {
             ticket,
             deadline,
-            timer,
+            timer: deadline,
             request,
-            submitted_to: with,
-            repeat_ms,
-            retried: again,
+            submitted_to: SubmittedTo::Nobody,
+            repeat_ms: REPEAT_MS,
+            retried: false,
             deferrals: 0,
         };
         self.requests.waiting.insert(serial, waiting);
-        self.requests.timers.insert((timer, serial));
+        self.requests.timers.insert((deadline, serial));
         self.requests.idle.insert(serial);
     }
 
@@ -248,6 +254,7 @@ impl Cluster {
         if self.requests.waiting.len() >= MAX_PENDING::get() {
             return Err(Error::Busy);
         }
+
         let is_level_3 = self.level >= Level::V3.number();
         let max_bytes = if is_level_3 { MAX_LEVEL_3_REQUEST_BYTES } else { MAX_REQUEST_BYTES };
         if request_bytes(request) > max_bytes {
@@ -283,6 +290,7 @@ impl Cluster {
         if matches!(route, Route::Nowhere) {
             return;
         }
+
         for serial in core::mem::take(&mut self.requests.idle) {
             let Some(waiting) = self.requests.waiting.get_mut(&serial) else { continue };
             match route {
@@ -306,6 +314,7 @@ impl Cluster {
     fn forward(&mut self, step: &mut Step<'_>, serial: u64, ballot: Ballot) {
         let now = step.cx.now;
         let Some(waiting) = self.requests.waiting.get_mut(&serial) else { return };
+
         let in_transit_ms = self.resilience.bounds.map_or(0, |_| {
             let bytes = request_bytes(&waiting.request) as u64;
             2 * self.log.timing().election_us / 1_000 + bytes / SLOW_BYTES_PER_MS
@@ -315,6 +324,7 @@ impl Cluster {
         let doubled_ms = waiting.repeat_ms.saturating_mul(2);
         bug!(pause_doubles_beyond_all_numbers => let doubled_ms = waiting.repeat_ms * 2);
         waiting.repeat_ms = doubled_ms;
+
         let timeout_ms = waiting.deadline.since_us(now) / 1_000;
         let forwarded = Forwarded { serial, timeout_ms, request: waiting.request.clone() };
         self.requests.set_timer(serial, Some(again));
@@ -335,6 +345,7 @@ impl Cluster {
         if life != self.requests.life {
             return;
         }
+
         for Answer { serial, result } in answers {
             // Ignore the answer if the request has since been submitted to another leader.
             let waiting = self.requests.waiting.get(&serial);
@@ -362,16 +373,17 @@ impl Cluster {
             }
             return self.requests.requeue(serial, Some(step.cx.now.after_ms(RETRY_MS)));
         };
-        let Some(PendingRequest { ticket, request, retried: again, .. }) =
-            self.requests.take(serial)
+
+        let Some(PendingRequest { ticket, request, retried, .. }) = self.requests.take(serial)
         else {
             return;
         };
+
         let revision = self.registry.revision();
         let result = match (&request, result) {
             // An earlier attempt has already removed the node, so the request succeeded.
             (Request::Remove { node }, Err(Error::NotAMember(other)))
-                if again && *node == other =>
+                if retried && *node == other =>
             {
                 Ok(Reply::Done { revision })
             }
@@ -480,6 +492,7 @@ impl Cluster {
             && at <= now
         {
             let Some(waiting) = self.requests.waiting.get(&serial) else { break };
+
             if waiting.deadline > now {
                 match waiting.submitted_to {
                     // The answer is overdue, so the request may have been lost.
@@ -492,6 +505,7 @@ impl Cluster {
                 }
                 continue;
             }
+
             let error = if waiting.may_take_effect() {
                 self.counters.unknown += 1;
                 Error::Unknown(self.reach())

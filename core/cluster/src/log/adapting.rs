@@ -95,8 +95,10 @@ impl Log {
         let (Some(delays), ElectionRole::Leading(leading)) = (&self.delays, &mut self.role) else {
             return;
         };
+
         let timeout_us = self.timing.election_us;
-        let is_held_up = leading.followers.iter().any(|it| it.is_held_up(self.base_timing, now));
+        let is_held_up =
+            leading.followers.iter().any(|follower| follower.is_held_up(self.base_timing, now));
         // Reads start additional rounds of heartbeats, which need not renew anything.
         let interval_us = match timeout_us > self.base_timing.election_us || is_held_up {
             true => self.base_timing.heartbeat_us / 2,
@@ -105,6 +107,7 @@ impl Log {
         if leading.bound_at.is_some_and(|at| now.since_us(at) < interval_us) {
             return;
         }
+
         leading.bound_at = Some(now);
         let round_trip_us = delays.round_trip_us(now);
         for follower in &leading.followers {
@@ -123,20 +126,25 @@ impl Log {
         round_trip_us: Option<u64>,
     ) {
         let now = step.cx.now;
+
         // It may have overtaken the leader's first append.
         let is_elected =
             || self.promised == ballot && self.accepts_as_leader(now, ballot.node, ballot);
         let follows = (self.leader == Some(ballot) || is_elected())
             && matches!(self.role, ElectionRole::Following);
         let Some(delays) = self.delays.as_mut().filter(|_| follows) else { return };
+
         delays.follow(timeout_us, now);
         delays.reported_round_trip_us = round_trip_us;
         let needed_us = delays.needed_us(now);
         let bound_us = timeout_us.min(delays.bounds.max_election_us());
+
+        // The answer must not leave before the reservation that backs it is durable.
         self.retime(now);
         self.bind(ballot, now.after_us(bound_us));
         self.schedule_campaign(step);
         self.update_reservation(step);
+
         let is_repairing = self.repair.is_some();
         let bound = Extension::Bound { ballot, sent, bound_us, needed_us, is_repairing };
         step.fx.send(ballot.node, bound.into());
@@ -175,18 +183,22 @@ impl Log {
         else {
             return;
         };
+
         let found = leading.followers.iter_mut().find(|follower| follower.id == from);
         let Some(follower) = found.filter(|_| leading.ballot == ballot && sent <= now) else {
             return;
         };
+
         follower.bound_us = bound_us.min(TimingBounds::MAX_US);
         let lease_us = Timing { election_us: follower.bound_us, ..self.base_timing }.lease_us();
         follower.extended_until = follower.extended_until.max(Some(sent.after_us(lease_us)));
         follower.is_repairing = is_repairing;
+
         if self.entries.members().voters.contains(&from) {
             delays.on_request(needed_us, now);
             delays.on_reply(from, sent, now);
         }
+
         self.renew(step);
     }
 

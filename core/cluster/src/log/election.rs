@@ -89,8 +89,9 @@ impl Log {
         let outdated = self.is_outdated(self.entries.last()) || self.has_lost_records();
         if !self.entries.members().leads(&step.cx.me) || self.is_blank() || outdated {
             // This node cannot campaign. It has no leader until another node wins an election.
-            (self.leader, self.campaign_at) = (None, None);
-        } else if self.delays.as_ref().is_some_and(|it| !it.may_campaign(step.cx.now)) {
+            self.leader = None;
+            self.campaign_at = None;
+        } else if self.delays.as_ref().is_some_and(|delays| !delays.may_campaign(step.cx.now)) {
             self.leader = None;
             self.campaign_at =
                 Some(step.cx.now.after_us(self.timing.heartbeat_us + self.jitter_us));
@@ -152,11 +153,13 @@ impl Log {
         let ballot = self.next_ballot(me);
         let until = step.cx.now.after_us(self.timing.election_us);
         self.role = ElectionRole::Asking(PreVote { ballot, granted: [me].into(), until });
+
         self.probe_voters(step);
         let others: Vec<NodeId> = self.other_voters(me);
         for peer in others {
             step.fx.send_now(peer, Message::Ask { ballot });
         }
+
         self.prepare_if_granted(step);
     }
 
@@ -186,6 +189,7 @@ impl Log {
         if asking.ballot != ballot || !voter {
             return;
         }
+
         if granted {
             asking.granted.insert(from);
             self.prepare_if_granted(step);
@@ -234,6 +238,7 @@ impl Log {
         self.promised = ballot;
         step.fx.persist(Record::Promised(ballot));
         self.delays.iter_mut().for_each(|delays| delays.on_prepare(now));
+
         let until = now.after_us(self.timing.election_us);
         self.role = ElectionRole::Preparing(Preparing {
             ballot,
@@ -244,12 +249,15 @@ impl Log {
             released,
             until,
         });
+
         self.probe_voters(step);
-        let (last, commit) = (self.entries.last(), self.commit);
+        let last = self.entries.last();
+        let commit = self.commit;
         for peer in self.other_voters(step.cx.me) {
             let released = released.map(Box::new);
             step.fx.send(peer, Message::Prepare { ballot, last: Box::new(last), commit, released });
         }
+
         // Like any other promise, this node's own counts only once it is durable.
         step.fx.send(step.cx.me, self.promise(last, last.index, Page::EMPTY));
     }
@@ -287,6 +295,7 @@ impl Log {
         if self.is_outdated(best) || !self.accepts_as_leader(step.cx.now, from, ballot) {
             return;
         }
+
         released.map(|leader| self.unbind(leader));
         let leads =
             matches!(&self.role, ElectionRole::Leading(leading) if leading.handing_over.is_none());
@@ -297,9 +306,13 @@ impl Log {
             let promised = self.promised;
             return step.fx.send(from, Message::Refuse { ballot, promised });
         }
+
         self.promised = ballot;
         step.fx.persist(Record::Promised(ballot));
         self.follow(step, None);
+
+        // Send what the candidate lacks: from the end of its log if this one has that position, and
+        // otherwise from its commit index, up to which the logs must match.
         let mine = self.entries.last();
         let after = if self.entries.holds(last) { last.index } else { commit.min(mine.index) };
         let more = mine > last && after >= self.entries.base().index;
@@ -307,6 +320,7 @@ impl Log {
         // was, a witness.
         let blank = self.entries.members().witnesses.contains(&step.cx.me) || self.is_blank();
         let tail = if more && !blank { self.tail(after) } else { Page::EMPTY };
+
         let promise = self.promise(last, after, tail);
         bug!(promised_before_durable => return step.fx.send_now(from, promise));
         step.fx.send(from, promise);
@@ -338,12 +352,14 @@ impl Log {
         if preparing.ballot != ballot || !self.entries.members().voters.contains(&from) {
             return;
         }
+
         preparing.promises.insert(from, promise);
         if let Some(delays) = self.delays.as_ref().filter(|_| from == step.cx.me) {
             // The requests have left only now, and the voters' disks need their time too.
             let until = step.cx.now.after_us(delays.timeout_us(step.cx.now));
             preparing.until = preparing.until.max(until);
         }
+
         if preparing.best.is_none() {
             self.choose_log(step);
         }
@@ -363,8 +379,10 @@ impl Log {
         let ElectionRole::Preparing(preparing) = &mut self.role else { return };
         let promises = &mut preparing.promises;
         let counted = || promises.iter().filter(|(node, _)| members.voters.contains(*node));
-        let (voters, quorum) = (counted().count(), members.quorum());
+        let voters = counted().count();
+        let quorum = members.quorum();
         let whole = counted().filter(|(_, promise)| !promise.is_torn).count();
+
         // With torn tails, every quorum must share two voters with those that have answered.
         let abstains =
             |node: &&NodeId| members.voters.contains(*node) && !promises.contains_key(*node);
@@ -373,25 +391,31 @@ impl Log {
         if voters < quorum || whole < quorum && answered < overlapping {
             return;
         }
+
         // "the log of the most updated server among the majority": here by its last position.
         let most = promises.values().map(|promise| promise.last).max();
         bug!(longest_log_is_taken_over =>
             let most = promises.values().map(|it| it.last).max_by_key(|last| (last.index, *last)));
         let most = most.unwrap_or(Position::ZERO);
+
         let with_data = |node: &NodeId| !members.witnesses.contains(node);
         let best = promises.iter().find(|(node, promise)| promise.last == most && with_data(node));
         // If only a witness has the latest entries, wait for a promise from a voter that has their
         // data.
         let Some((&best, _)) = best else { return };
+
         if most <= self.entries.last() {
             return self.lead(step);
         }
+
         preparing.best = Some(best);
         preparing.merged = None;
         preparing.until = step.cx.now.after_us(self.timing.election_us);
         let ballot = preparing.ballot;
+
         let Some(promise) = promises.get_mut(&best) else { return };
-        let (after, tail) = (promise.after, mem::take(&mut promise.tail));
+        let after = promise.after;
+        let tail = mem::take(&mut promise.tail);
         if tail.is_empty() {
             self.continue_adopting(step);
         } else {
@@ -404,18 +428,22 @@ impl Log {
     /// membership and those of the current one could elect different leaders.
     fn on_log_adopted(&mut self, step: &mut LogStep<'_>) {
         bug!(quorum_of_old_members => return self.lead(step));
-        let (last, commit, me) = (self.entries.last(), self.commit, step.cx.me);
-        let may = self.entries.members().leads(&me);
+        let last = self.entries.last();
+        let commit = self.commit;
+        let me = step.cx.me;
+        let may_lead = self.entries.members().leads(&me);
         let voters = self.other_voters(me);
         let ElectionRole::Preparing(preparing) = &mut self.role else { return };
         preparing.best = None;
-        let (ballot, released) = (preparing.ballot, preparing.released);
+        let Preparing { ballot, released, .. } = *preparing;
+
         for peer in voters.iter().filter(|peer| !preparing.promises.contains_key(peer)) {
             let released = released.map(Box::new);
             step.fx
                 .send(*peer, Message::Prepare { ballot, last: Box::new(last), commit, released });
         }
-        if may {
+
+        if may_lead {
             self.choose_log(step);
         } else {
             self.abandon_campaign(step);
@@ -434,9 +462,11 @@ impl Log {
         if !asks || after > self.entries.last_index() || self.is_blank() {
             return;
         }
+
         if after < self.entries.base().index {
             return self.serve_snapshot(step, from, ballot, None);
         }
+
         let entries = self.tail(after);
         step.fx.send(from, Message::Tail { ballot, after, entries });
     }
@@ -455,15 +485,18 @@ impl Log {
         if preparing.ballot != ballot || preparing.best != Some(from) {
             return;
         }
+
         let lies = entries.iter().any(|entry| entry.ballot > ballot);
         if entries.is_empty() || after > self.entries.last_index() || lies {
             return;
         }
+
         // Each copy of a duplicated batch would start its own series of requests.
         let end = Some(after + entries.len() as u64);
         if end <= preparing.merged {
             return;
         }
+
         preparing.until = step.cx.now.after_us(election_us);
         preparing.merged = end;
         if self.merge(step, after, entries) {
@@ -476,10 +509,13 @@ impl Log {
         let ElectionRole::Preparing(preparing) = &self.role else { return };
         let Some(best) = preparing.best else { return };
         let most = preparing.promises.get(&best).map_or(Position::ZERO, |promise| promise.last);
+
         if self.entries.last() >= most {
             return self.on_log_adopted(step);
         }
-        let (ballot, after) = (preparing.ballot, preparing.merged.unwrap_or(0).max(self.commit));
+
+        let ballot = preparing.ballot;
+        let after = preparing.merged.unwrap_or(0).max(self.commit);
         step.fx.send_now(best, Message::Fetch { ballot, after });
     }
 
@@ -504,12 +540,15 @@ impl Log {
         let ElectionRole::Preparing(preparing) = &self.role else { return };
         let ballot = preparing.ballot;
         let promised = preparing.promises.keys().copied().collect();
+
         self.leader = Some(ballot);
         self.on_new_leader(step, ballot);
         self.incoming = None;
+
         // Allow one election timeout for a quorum to acknowledge the first append. The node acts as
         // leader only after that.
-        let (now, first) = (step.cx.now, self.entries.last_index() + 1);
+        let now = step.cx.now;
+        let first = self.entries.last_index() + 1;
         let lease_until = now.after_us(self.timing.election_us);
         self.role =
             ElectionRole::Leading(LeaderState::new(ballot, first, (now, promised), lease_until));
@@ -519,6 +558,7 @@ impl Log {
     /// Abandons a failed campaign and schedules the next one soon, since there is still no leader.
     fn abandon_campaign(&mut self, step: &mut LogStep<'_>) {
         self.follow(step, None);
+
         let spread = 4 * self.timing.heartbeat_us;
         let drawn = step.cx.random("campaign again").next_u64() % spread.max(1);
         let again = step.cx.now.after_us(self.timing.heartbeat_us + drawn);
@@ -527,11 +567,14 @@ impl Log {
 
     /// Becomes a follower of `leader`, or a follower without a leader.
     pub(super) fn follow(&mut self, step: &mut LogStep<'_>, leader: Option<Ballot>) {
+        // The parent must learn that this leadership has ended before it learns of the next.
         self.stop(step);
+
         if matches!(self.role, ElectionRole::Preparing(_)) {
             // If this node has been removed, no leader will ever replace what it was adopting.
             self.incoming = None;
         }
+
         if leader.is_some() && leader != self.leader {
             self.leader = leader;
             step.fx.emit(Event::Following(leader.unwrap_or(Ballot::ZERO)));
@@ -539,6 +582,7 @@ impl Log {
         } else if leader.is_none() {
             self.leader = None;
         }
+
         self.role = ElectionRole::Following;
         self.pick_jitter(step);
         self.schedule_campaign(step);
@@ -551,6 +595,7 @@ impl Log {
         if !may || self.leader != Some(ballot) || ballot.node != from {
             return;
         }
+
         self.unbind(ballot);
         let next = self.next_ballot(step.cx.me);
         self.prepare(step, next, Some(ballot));

@@ -92,14 +92,18 @@ impl Entries {
             return None;
         }
         // Most lookups are near the end, so use a galloping search from there.
-        let (mut low, mut high, mut step) = (0, self.pages.len(), 1);
+        let mut low = 0;
+        let mut high = self.pages.len();
+        let mut step = 1;
         while high > step {
             if self.pages[high - step].first <= index {
                 low = high - step;
                 break;
             }
-            (high, step) = (high - step, step * 2);
+            high -= step;
+            step *= 2;
         }
+
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             match self.pages[middle].first <= index {
@@ -175,6 +179,7 @@ impl Entries {
         if page.is_empty() {
             return;
         }
+
         let first = self.last.index + 1;
         let mut weight = 0;
         for (index, entry) in (first..).zip(&page) {
@@ -187,6 +192,7 @@ impl Entries {
                 self.version += 1;
             }
         }
+
         let stored = StoredPage { first, weight, page };
         self.last = stored.last();
         self.pages.push_back(stored);
@@ -197,6 +203,7 @@ impl Entries {
         if index >= self.last.index {
             return;
         }
+
         while let Some(stored) = self.pages.back()
             && stored.first > index
         {
@@ -206,6 +213,7 @@ impl Entries {
             let keep = (index + 1 - stored.first) as usize;
             *stored = StoredPage::new(stored.first, stored.page.slice(0, keep));
         }
+
         self.last = self.pages.back().map_or(self.base, StoredPage::last);
         self.members.retain(|(since, _)| *since <= index.max(self.base.index));
         self.blank = self.blank.map(|last| last.min(index));
@@ -216,6 +224,7 @@ impl Entries {
     pub(super) fn compact(&mut self, index: u64) {
         let Some(ballot) = self.ballot(index) else { return };
         let members = self.members_at(index).clone();
+
         while let Some(stored) = self.pages.front()
             && stored.last().index <= index
         {
@@ -227,6 +236,7 @@ impl Entries {
             let drop = (index + 1 - stored.first) as usize;
             *stored = StoredPage::new(index + 1, stored.page.clone().after(drop));
         }
+
         self.base = Position { ballot, index };
         self.blank = self.blank.filter(|last| *last > index);
         self.members.retain(|(since, _)| *since > index);
@@ -283,9 +293,11 @@ impl Entries {
         if let Some(page) = self.whole_page(index).filter(|_| !blank) {
             return page;
         }
+
         let Some(at) = self.find(index + 1) else { return Page::EMPTY };
         let StoredPage { first, page, .. } = &self.pages[at];
         let skip = (index + 1 - first) as usize;
+
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             bytes += entry.payload.weight();
@@ -294,6 +306,7 @@ impl Entries {
         let more = self.pages.range(at + 1..).flat_map(|stored| stored.page.iter());
         let entries = page[skip..].iter().chain(more).take(MAX_ENTRIES_PER_MESSAGE::get());
         let entries = entries.take_while(fits).cloned();
+
         if !blank {
             return entries.collect::<Vec<Entry>>().into();
         }

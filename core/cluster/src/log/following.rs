@@ -76,6 +76,7 @@ pub(super) struct Append {
 impl Log {
     pub(super) fn on_append(&mut self, step: &mut LogStep<'_>, from: NodeId, append: Append) {
         let Append { ballot, after, entries, commit, sent } = append;
+
         if ballot < self.promised || ballot.node != from {
             let promised = self.promised;
             return step.fx.send(from, Message::Refuse { ballot, promised });
@@ -86,6 +87,7 @@ impl Log {
         if self.leader != Some(ballot) && !self.accepts_as_leader(step.cx.now, from, ballot) {
             return;
         }
+
         if ballot > self.promised {
             self.promised = ballot;
             step.fx.persist(Record::Promised(ballot));
@@ -93,18 +95,24 @@ impl Log {
         if self.leader != Some(ballot) || !matches!(self.role, ElectionRole::Following) {
             self.follow(step, Some(ballot));
         }
+
+        // The leader counts the reply towards its lease, even a rejection, so this node must refuse
+        // candidates first.
         self.bind(ballot, step.cx.now.after_us(self.base_timing.election_us));
         self.schedule_campaign(step);
+
         if entries.iter().any(|entry| entry.ballot > ballot) {
             return;
         }
         let entries = self.stop_before_data_role(step.cx.me, entries);
         let needs_reply = sent != UNANSWERED || !entries.is_empty();
+
         let matched = if self.entries.holds(after) {
             let end = after.index + entries.len() as u64;
             if !self.merge(step, after.index, entries) {
                 return;
             }
+            // Entries beyond `end` may be left from another leader.
             let committed = commit.min(end);
             bug!(committed_beyond_the_match =>
                 let committed = commit.min(self.entries.last_index()));
@@ -118,6 +126,7 @@ impl Log {
             let end = self.entries.last_index();
             Err(if after.index > end { end } else { self.commit })
         };
+
         if !needs_reply {
             return;
         }
@@ -126,6 +135,7 @@ impl Log {
             step.fx.send_now(from, appended);
             return self.pull_again(step, from, ballot);
         });
+        // The leader counts this copy, so the reply waits until the entries are durable.
         step.fx.send(from, appended);
         self.pull_again(step, from, ballot);
     }
@@ -151,10 +161,14 @@ impl Log {
     /// Requests the next snapshot chunks again if none has arrived for an election timeout. Call it
     /// only when a message from the sender arrives: that would have waited behind a slow chunk.
     fn pull_again(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
-        let (now, patience_us, commit) = (step.cx.now, self.timing.election_us, self.commit);
+        let now = step.cx.now;
+        let patience_us = self.timing.election_us;
+        let commit = self.commit;
+
         // Drop the partial snapshot if its entries have been committed here in the meantime.
         let needless = |incoming: &mut IncomingSnapshot| incoming.at.index <= commit;
         self.incoming.take_if(needless);
+
         if let Some(incoming) = &mut self.incoming
             && now.since_us(incoming.requested_at) > patience_us
         {
@@ -183,6 +197,7 @@ impl Log {
         {
             return;
         }
+
         let is_same = |incoming: &IncomingSnapshot| {
             bug!(snapshot_begun_is_never_replaced => return incoming.from == from);
             (incoming.from, incoming.at) == (from, at)
@@ -191,11 +206,13 @@ impl Log {
             Some(incoming) if is_same(incoming) => incoming,
             slot => slot.insert(IncomingSnapshot::new(from, at, members, total)),
         };
+
         if offset != incoming.data.len() as u64 {
             // This chunk is a duplicate. Answering every duplicate would also duplicate all later
             // chunks.
             return self.pull_again(step, from, ballot);
         }
+
         incoming.data.extend_from_slice(&data);
         if let Some(flight) = incoming.flights.pop_front() {
             incoming.window.on_delivered(flight, step.cx.now);
@@ -204,6 +221,7 @@ impl Log {
             incoming.chunk_bytes = data.len() as u64;
             return incoming.pull(step, from, ballot);
         }
+
         let Some(IncomingSnapshot { at, members, data, .. }) = self.incoming.take() else { return };
         let snapshot = Snapshot { at, members, data: data.into() };
         self.persist_snapshot(step, snapshot.clone());

@@ -146,6 +146,7 @@ impl LeaderState {
         let data = self.followers.iter().filter(waited_for).map(|follower| follower.matched);
         let min_matched = data.min().unwrap_or(last);
         bug!(witnesses_hear_first => return min_matched);
+
         let data = self.followers.iter().filter(|follower| follower.votes && !follower.is_witness);
         let durable =
             data.map(|follower| follower.matched).chain(self.votes.then_some(self.durable));
@@ -163,6 +164,7 @@ impl LeaderState {
             many.resize(self.followers.len() + 1, mine);
             &mut many[..]
         };
+
         let mut count = usize::from(self.votes);
         for follower in &self.followers {
             let counts = follower.votes;
@@ -180,6 +182,7 @@ impl LeaderState {
             values[at] = value;
             count += 1;
         }
+
         values[..count].get(self.quorum - 1).copied()
     }
 }
@@ -194,6 +197,8 @@ impl Log {
     /// Appends payloads under this leader's ballot and replicates them.
     fn extend(&mut self, step: &mut LogStep<'_>, mut payloads: Vec<Payload>) {
         let ElectionRole::Leading(LeaderState { ballot, .. }) = self.role else { return };
+
+        // Each page must fit in one message.
         loop {
             let fits = fitting(&payloads);
             let rest = if fits < payloads.len() { payloads.split_off(fits) } else { Vec::new() };
@@ -204,10 +209,12 @@ impl Log {
                 break;
             }
         }
+
         self.update_followers(step.cx.now);
         if let ElectionRole::Leading(leading) = &mut self.role {
             leading.unsynced.get_or_insert(step.cx.now);
         }
+
         // The leader's own copy counts only once it is durable. A message to itself, which is
         // delivered after the fsync, signals that.
         let index = self.entries.last_index();
@@ -217,33 +224,38 @@ impl Log {
 
     /// Rebuilds the follower list if the membership has changed.
     fn update_followers(&mut self, now: Time) {
-        let (last, version) = (self.entries.last_index(), self.entries.members_version());
+        let last = self.entries.last_index();
+        let version = self.entries.members_version();
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         if leading.members == Some(version) {
             return;
         }
+
         let members = self.entries.members();
         let me = leading.ballot.node;
         let to_follower = |id: NodeId| {
             let existing = leading.follower(&id).cloned();
             let new = || Follower::new(id, last, !leading.promised.contains(&id));
             let votes = members.voters.contains(&id);
-            let blank = members.witnesses.contains(&id);
-            Follower { votes, is_witness: blank, ..existing.unwrap_or_else(new) }
+            let is_witness = members.witnesses.contains(&id);
+            Follower { votes, is_witness, ..existing.unwrap_or_else(new) }
         };
         let mut followers: Vec<Follower> =
             members.all().filter(|id| *id != me).map(to_follower).collect();
         followers.sort_unstable_by_key(|follower| follower.id);
         leading.followers = followers;
+
         leading.votes = members.voters.contains(&me);
         leading.has_witness = !members.witnesses.is_empty();
         leading.quorum = members.quorum();
         leading.members = Some(version);
         bug!(long_lease_outlives_its_voters => return);
+
         if leading.announced && self.delays.is_some() {
             // After one more change, the voters that stated a long lease may be in no quorum. The
             // base lease is safe, because committing this change binds a new quorum for longer.
-            let stated = leading.quorum_of(Some(leading.lease_until), |it| it.extended_until);
+            let stated =
+                leading.quorum_of(Some(leading.lease_until), |follower| follower.extended_until);
             let base = now.after_us(self.base_timing.lease_us());
             leading.lease_until =
                 leading.lease_until.min(stated.flatten().unwrap_or(base).max(base));
@@ -251,7 +263,8 @@ impl Log {
     }
 
     fn replicate_all(&mut self, step: &mut LogStep<'_>) {
-        let (last, base) = (self.entries.last_index(), self.entries.base().index);
+        let last = self.entries.last_index();
+        let base = self.entries.base().index;
         let patience_us = self.timing.election_us;
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         let witnesses_last = match leading.has_witness {
@@ -259,17 +272,20 @@ impl Log {
             false => last,
         };
         let now = step.cx.now;
+
         // Followers at the same index share one page.
         let mut shared: Option<(_, Page, u64)> = None;
         for follower in &mut leading.followers {
             let last = if follower.is_witness { witnesses_last } else { last };
             let pipeline = &mut follower.pipeline;
             while pipeline.has_room() && follower.next <= last && follower.next > base {
-                let (after, max_bytes) = (follower.next - 1, pipeline.message_bytes());
+                let after = follower.next - 1;
+                let max_bytes = pipeline.message_bytes();
                 let is_due = self.delays.is_some() && now.since_us(pipeline.sent_at) >= BATCH_US;
                 if !(pipeline.is_eager() || is_due || self.entries.fills(after, max_bytes)) {
                     break;
                 }
+
                 let key = (after, follower.is_witness, max_bytes);
                 let (page, bytes) = match &shared {
                     Some((of, page, bytes)) if *of == key => (page.clone(), *bytes),
@@ -279,6 +295,7 @@ impl Log {
                         batch
                     }
                 };
+
                 let end = after + page.len() as u64;
                 pipeline.send(end, bytes, now);
                 follower.next = end + 1;
@@ -328,13 +345,18 @@ impl Log {
         if !self.announces_commits {
             return;
         }
-        for follower in
-            leading.followers.iter_mut().filter(|it| it.pipeline.is_idle() && !it.is_witness)
-        {
-            let (to, after, commit) = (follower.id, follower.matched, self.commit);
+
+        let is_idle =
+            |follower: &&mut Follower| follower.pipeline.is_idle() && !follower.is_witness;
+        for follower in leading.followers.iter_mut().filter(is_idle) {
+            let to = follower.id;
+            let after = follower.matched;
+            let commit = self.commit;
             if commit.min(after) <= follower.commit_sent {
                 continue;
             }
+
+            // Wait for an append to carry the index, unless a client of the follower needs it now.
             if now < due && follower.awaited <= follower.commit_sent {
                 leading.announce_at = Some(due);
             } else {
@@ -353,7 +375,10 @@ impl Log {
         let interval_us = self.heartbeat_interval_us();
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         leading.heartbeat_at = now.after_us(interval_us);
+
         for follower in &mut leading.followers {
+            // A follower answers in order, so entries are lost only if it has answered a later
+            // message.
             let waits = follower.next > follower.matched + 1;
             let sent_at = follower.pipeline.sent_at;
             let is_overtaken = follower.answered > Some(sent_at);
@@ -362,6 +387,7 @@ impl Log {
                 follower.next = follower.resend_from.max(follower.matched + 1);
                 follower.pipeline.reset(now);
             }
+
             // Refer to an index that the follower is known to have, so that the heartbeat does not
             // depend on appends in flight.
             let mut after = follower.matched.max(self.entries.base().index);
@@ -370,9 +396,11 @@ impl Log {
             if silent_us > SILENT_US.max(self.timing.election_us) && self.commit >= leading.first {
                 after = after.max(leading.first);
             }
+
             let to = follower.id;
             send_append(step, leading.ballot, &self.entries, to, after, Page::EMPTY, self.commit);
         }
+
         leading.round = now;
         self.bind_followers(step);
         self.replicate_all(step);
@@ -395,10 +423,12 @@ impl Log {
         if leading.ballot != ballot || sent > step.cx.now {
             return;
         }
+
         let silent = |since: Time| step.cx.now.since_us(since) > self.timing.election_us;
         let back = follower.answered.is_none_or(silent);
         bug!(answers_count_from_their_arrival => let sent = step.cx.now);
         follower.answered = follower.answered.max(Some(sent));
+
         let before = follower.matched;
         match matched {
             Ok(matched) if matched <= last => {
@@ -419,29 +449,35 @@ impl Log {
                 // some entries.
                 follower.matched = follower.matched.min(end);
                 if !follower.pipeline.has_rewound_since(sent) {
-                    (follower.next, follower.resend_from) = (end + 1, end + 1);
+                    follower.next = end + 1;
+                    follower.resend_from = end + 1;
                     follower.pipeline.reset(step.cx.now);
                 }
             }
             _ => return,
         }
-        let (behind, more) = (follower.next <= self.entries.base().index, follower.next <= last);
+
+        let needs_snapshot = follower.next <= self.entries.base().index;
+        let has_unsent = follower.next <= last;
         // Send only the first snapshot chunk. The follower pulls the others.
         let is_lost = |at: Time| sent.since_us(at) > self.timing.election_us;
-        let feed = behind && follower.chunk_sent_at.is_none_or(is_lost);
+        let starts_snapshot = needs_snapshot && follower.chunk_sent_at.is_none_or(is_lost);
+
         let has_advanced = follower.matched > before;
         let lacks = last.saturating_sub(follower.matched);
         follower.behind =
             lacks > MAX_AWAITED_LAG::get() && (follower.behind || back || matched.is_err());
-        let more = more || has_advanced && leading.has_witness;
-        if feed {
+        // What this follower has gained may now be sent to the witnesses.
+        let may_send = has_unsent || has_advanced && leading.has_witness;
+
+        if starts_snapshot {
             self.serve_snapshot(step, from, ballot, None);
         }
         if has_advanced {
             self.advance_commit(step);
         }
         self.renew(step);
-        if more {
+        if may_send {
             self.replicate_all(step);
         }
         self.hand_over_if_ready(step);
@@ -462,6 +498,7 @@ impl Log {
             leading.unsynced = more.then_some(step.cx.now);
             let waited_for = !leading.announced || !leading.reads.is_empty();
             let witnessed = leading.has_witness;
+
             self.on_local_delay(took_us, step.cx.now);
             self.advance_commit(step);
             if waited_for {
@@ -481,6 +518,7 @@ impl Log {
         bug!(own_copy_counted_at_once => let mine = self.entries.last_index());
         let reached = leading.quorum_of(mine, |follower| follower.matched);
         let Some(index) = reached.filter(|index| *index > self.commit) else { return };
+
         // "Only log entries from the leader's current term are committed by counting replicas."
         if index >= leading.first {
             self.commit = index;
@@ -495,13 +533,16 @@ impl Log {
     /// Extends the lease, counting from the send time of the latest append that a quorum has
     /// acknowledged, and completes the reads that this confirms.
     pub(super) fn renew(&mut self, step: &mut LogStep<'_>) {
-        let (now, lease_us) = (step.cx.now, self.base_timing.lease_us());
+        let now = step.cx.now;
+        let lease_us = self.base_timing.lease_us();
         let longest = now.after_us(self.timing.lease_us());
         bug!(long_lease_without_consent => let lease_us = self.timing.lease_us());
         let ElectionRole::Leading(leading) = &mut self.role else { return };
+
         let answered = leading.quorum_of(Some(now), |follower| follower.answered);
         let Some(Some(since)) = answered else { return };
         bug!(leads_past_its_lease => let since = now);
+
         let supported = |follower: &Follower| {
             follower.answered.map(|sent| sent.after_us(lease_us)).max(follower.extended_until)
         };
@@ -511,12 +552,15 @@ impl Log {
         if leading.handing_over.is_none() {
             leading.lease_until = leading.lease_until.max(until);
         }
+
+        // Until it has committed an entry of its own, a leader does not know what is committed.
         let certain = self.commit >= leading.first;
         if certain && !leading.announced && until >= now {
             leading.announced = true;
             leading.lease_until = until;
             step.emit(Event::Leading(leading.ballot));
         }
+
         while let Some(read) = leading.reads.front() {
             if !certain || read.since > since {
                 break;
@@ -525,6 +569,8 @@ impl Log {
             step.fx.emit(Event::Readable { ticket: read.ticket, index });
             leading.reads.pop_front();
         }
+
+        // No heartbeat has been sent since the next read arrived, so it needs a new round.
         if leading.reads.front().is_some_and(|read| read.since > leading.round) {
             self.heartbeat(step);
         }
@@ -535,28 +581,34 @@ impl Log {
         else {
             return step.refuse(ticket, self.not_leader(step.cx.me));
         };
+
         let waiting = self.entries.last_index() - self.commit;
         if data.is_empty() || waiting + data.len() as u64 > MAX_UNCOMMITTED::get() {
             return step.refuse(ticket, Refusal::Busy);
         }
+
         let first = Position { ballot, index: self.entries.last_index() + 1 };
         step.fx.emit(Event::Proposed { ticket, first });
         self.extend(step, data);
     }
 
     pub(super) fn read(&mut self, step: &mut LogStep<'_>, ticket: u64, by_lease: bool) {
-        let (now, index) = (step.cx.now, self.commit);
+        let now = step.cx.now;
+        let index = self.commit;
         let refusal = self.not_leader(step.cx.me);
         let ElectionRole::Leading(leading) = &mut self.role else {
             return step.refuse(ticket, refusal);
         };
         bug!(read_before_its_own_entry => return step.fx.emit(Event::Readable { ticket, index }));
+
         if by_lease && leading.announced {
             return step.fx.emit(Event::Readable { ticket, index });
         }
+
         if leading.reads.len() >= MAX_READS::get() {
             return step.refuse(ticket, Refusal::Busy);
         }
+
         // All reads that arrive before the next heartbeat share one round.
         let first = leading.reads.is_empty();
         leading.reads.push_back(PendingRead { ticket, since: now, index });
@@ -571,11 +623,14 @@ impl Log {
         else {
             return step.refuse(ticket, self.not_leader(step.cx.me));
         };
+
+        // With two changes in progress, even under different leaders, quorums need not intersect.
         let is_committed = self.entries.members_since() <= self.commit && self.commit >= first;
         let sound = members.valid() && members.one_step_from(self.entries.members());
         if !is_committed || !sound {
             return step.refuse(ticket, Refusal::BadChange);
         }
+
         let first = Position { ballot, index: self.entries.last_index() + 1 };
         step.fx.emit(Event::Proposed { ticket, first });
         self.extend(step, [Payload::Members(Box::new(members))].into());
@@ -595,13 +650,14 @@ impl Log {
             let fed = leading.followers.iter_mut().find(|follower| follower.id == to);
             fed.into_iter().for_each(|follower| follower.chunk_sent_at = Some(step.cx.now));
         }
+
         let offset =
             requested.filter(|(requested, _)| requested == at).map_or(0, |(_, offset)| offset);
         let total = data.len() as u64;
         let begin = offset.min(total) as usize;
         let piece = data.slice(begin..data.len().min(begin + MAX_CHUNK::get()));
-        let (at, members) = (*at, members.clone());
-        let piece = Box::new(Piece { at, members, offset, total, data: piece });
+        let piece =
+            Box::new(Piece { at: *at, members: members.clone(), offset, total, data: piece });
         step.fx.send_now(to, Message::Chunk { ballot, piece });
     }
 

@@ -120,11 +120,13 @@ impl Log {
     pub(super) fn continue_repair(&mut self, step: &mut LogStep<'_>) {
         let now = step.cx.now;
         let Some(repair) = &mut self.repair else { return };
+
         if self.entries.last() >= repair.floor {
             self.abandon_repair(now);
             // The host stores the end of the repair along with a record.
             return step.fx.persist(Record::Promised(self.promised));
         }
+
         let is_due = repair.survey.is_none_or(|(_, at)| now.since_us(at) > self.timing.election_us);
         if let Some(leader) = self.leader.filter(|_| is_due && repair.floor.index == u64::MAX) {
             let draw = || step.cx.random("survey").next_u64();

@@ -49,12 +49,14 @@ impl Log {
     /// Replaces the entries that a snapshot covers with the snapshot, in memory.
     fn install_snapshot(&mut self, snapshot: Snapshot) {
         let at = snapshot.at;
+        // Later entries are kept only if they continue the snapshot's log.
         let agrees = self.entries.ballot(at.index) == Some(at.ballot);
         if self.entries.last_index() > at.index && agrees {
             self.entries.compact(at.index);
         } else {
             self.entries.reset(at, snapshot.members.clone());
         }
+
         self.commit = self.commit.max(at.index);
         self.snapshot = Some(snapshot);
     }
@@ -63,10 +65,12 @@ impl Log {
         if index > self.emitted || index <= self.entries.base().index {
             return;
         }
+
         let Some(ballot) = self.entries.ballot(index) else { return };
         let members = self.entries.members_at(index).clone();
         bug!(snapshot_of_earlier_members =>
             let members = self.entries.members_at(self.entries.base().index).clone());
+
         let snapshot = Snapshot { at: Position { ballot, index }, members, data };
         self.persist_snapshot(step, snapshot);
     }

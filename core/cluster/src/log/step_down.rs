@@ -91,6 +91,7 @@ impl Log {
             };
             self.finish_transfer(step, outcome);
         }
+
         let stall_us = self.timing.election_us;
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         if leading.unsynced.is_some_and(|since| since.after_us(stall_us) <= now) {
@@ -101,6 +102,7 @@ impl Log {
             self.on_timed_out(now);
             return self.hand_over(step, None);
         }
+
         let ballot = leading.ballot;
         if !self.alive(now) {
             self.resign(step, ballot);
@@ -141,6 +143,7 @@ impl Log {
         let nearest = nearest.max_by_key(|follower| follower.matched).map(|follower| follower.id);
         let to = to.filter(|id| able(id) && *id != leading.ballot.node).or(nearest);
         bug!(nearest_takes_over_whoever_is_named => let to = nearest);
+
         // The lease is no longer renewed, so if the successor does not catch up, the others hold an
         // election.
         leading.handing_over = to;
@@ -165,6 +168,7 @@ impl Log {
         let refusal = self.not_leader(step.cx.me);
         let able = self.entries.members().leads(&to) && to != step.cx.me;
         let half_us = self.timing.lease_us() / 2;
+
         match &mut self.role {
             ElectionRole::Leading(leading) if leading.handing_over.is_none() => {
                 if !able || self.transfer.is_some() {
@@ -174,6 +178,7 @@ impl Log {
             }
             _ => return step.refuse(ticket, refusal),
         }
+
         // The transfer times out after half a lease, so that this node can remain the leader.
         self.transfer = Some(Transfer { ticket, to, until: step.cx.now.after_us(half_us) });
         self.hand_over_if_ready(step);
