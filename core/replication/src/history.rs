@@ -62,12 +62,14 @@ impl History {
     /// Appends the next change.
     pub fn push(&mut self, change_id: ChangeId) {
         assert!(change_id.position.txid > self.last.txid, "change numbers must increase");
+
         if self.turns.last().is_none_or(|(token, _)| *token != change_id.token) {
             if self.turns.len() >= MAX_TURNS::get() {
                 self.turns.remove(0);
             }
             self.turns.push((change_id.token, self.last.txid + 1));
         }
+
         self.last = change_id.position;
     }
 
@@ -91,6 +93,7 @@ impl History {
         if position.txid == 0 {
             return position.txid < self.last.txid;
         }
+
         let Some(turn) = self.turns.iter().position(|(of, _)| *of == token && token > 0) else {
             return false;
         };

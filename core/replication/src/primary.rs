@@ -47,17 +47,24 @@ impl Peer {
         let grown = self.acked.is_none_or(|before| before < txid);
         let acked = self.acked.map_or(txid, |before| before.max(txid));
         self.acked = Some(acked);
+
         if let Some((_, sent_at)) = self.timed.take_if(|(timed, _)| *timed <= acked) {
             // The estimate rises slowly and falls at once, so that one stall changes little.
             let sample_us = now.since_us(sent_at).min(MAX_ROUND_TRIP_US);
             self.round_trip_us = sample_us.min((3 * self.round_trip_us + sample_us) / 4);
         }
+
         if self.sent <= acked {
-            (self.sent, self.flow, self.retransmit_at) = (acked, Flow::Open, None);
+            self.sent = acked;
+            self.flow = Flow::Open;
+            self.retransmit_at = None;
         } else if grown {
-            (self.flow, self.retransmit_at) = (Flow::Open, Some(self.overdue_at(now)));
+            self.flow = Flow::Open;
+            self.retransmit_at = Some(self.overdue_at(now));
         } else if self.flow == Flow::Probing {
-            (self.sent, self.flow, self.retransmit_at) = (acked, Flow::Resending, None);
+            self.sent = acked;
+            self.flow = Flow::Resending;
+            self.retransmit_at = None;
             self.timed = None;
         }
     }
@@ -72,7 +79,9 @@ impl Peer {
             self.retransmit_at = earliest;
             return;
         }
-        (self.last_fetch, self.retransmit_at) = (Some((txid, now)), Some(now.after_us(RETRY_US)));
+
+        self.last_fetch = Some((txid, now));
+        self.retransmit_at = Some(now.after_us(RETRY_US));
         step.fx.send_now(to, Message::Fetch { token });
     }
 }
@@ -89,6 +98,7 @@ impl Replication {
         if let Role::Primary(_) = &self.role {
             peer.retransmit_at = Some(peer.overdue_at(step.cx.now));
         }
+
         // The peer will reject the old primary from then on, so this node's own promise must be
         // durable first.
         step.fx.send(to, Message::Seal { token });
@@ -101,26 +111,33 @@ impl Replication {
         from: NodeId,
         change_id: ChangeId,
     ) {
-        let (txid, last) = (change_id.position.txid, self.stand().position.txid);
+        let txid = change_id.position.txid;
+        let last = self.stand().position.txid;
         let in_history = match self.window.stand_at(txid) {
             Some(here) => here == change_id,
             None => self.state.history.has(change_id),
         };
         bug!(numbers_alone_are_compared =>
             let in_history = in_history || self.window.stand_at(txid).is_some());
+
         let Role::Primary(Primary { token, members, .. }) = &self.role else { return };
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let compares = !in_history;
         bug!(compares_for_ever => let compares = compares || peer.compares);
         peer.compares = compares;
+
         let has_backlog = !in_history || peer.sent < last;
         // A late report says nothing about a replica that has since acknowledged everything.
         let is_behind = peer.acked.max(Some(txid)) < Some(last);
         peer.note_trailing(!has_backlog && is_behind && !members.contains(&from), step.cx.now);
+
         if !in_history {
-            (peer.acked, peer.hold_down_until, peer.timed) = (None, None, None);
+            peer.acked = None;
+            peer.hold_down_until = None;
+            peer.timed = None;
             return peer.order_fetch(step, from, *token, txid);
         }
+
         if peer.acked.is_none() && !members.contains(&from) {
             // Apply a hold-down time, so that commits do not repeatedly wait for a flapping
             // replica.
@@ -128,6 +145,7 @@ impl Replication {
             let settle_us = if enough { self.config.settle_us } else { 0 };
             peer.hold_down_until = Some(step.cx.now.after_us(settle_us.max(1)));
         }
+
         peer.on_acknowledged(txid, step.cx.now);
         self.send(step, from);
         self.advance(step);
@@ -136,24 +154,29 @@ impl Replication {
     /// Sends a peer as many of the changes after the last one sent as may be in flight, or instructs
     /// it to compare pages.
     fn send(&mut self, step: &mut StepContext<'_>, to: NodeId) {
-        let (last, now) = (self.stand().position.txid, step.cx.now);
+        let last = self.stand().position.txid;
+        let now = step.cx.now;
         let Role::Primary(Primary { token, .. }) = &self.role else { return };
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let Some(acked) = peer.acked else { return };
+
         while peer.sent < last {
             let Some((after, changes)) = self.window.after(peer.sent) else {
                 peer.compares = true;
                 return peer.order_fetch(step, to, *token, peer.sent);
             };
+
             let has_room = peer.flow == Flow::Open
                 && self.window.bytes_between(acked, peer.sent) < MAX_IN_FLIGHT_BYTES::get();
             if peer.sent > acked && !has_room {
                 return;
             }
+
             peer.sent = changes.last().expect("a change follows").stand.position.txid;
             if peer.flow == Flow::Open {
                 peer.timed.get_or_insert((peer.sent, now));
             }
+
             // Do not postpone a running timer, or a steady stream of changes would hide a loss.
             peer.retransmit_at = peer.retransmit_at.or(Some(peer.overdue_at(now)));
             // Send before the local fsync. A change that survives only on a replica is harmless,
@@ -179,8 +202,12 @@ impl Replication {
 
     /// Reports newly durable commits, and adds a replica that has caught up to the in-sync set.
     pub(crate) fn advance(&mut self, step: &mut StepContext<'_>) {
-        let (last, me) = (self.stand().position.txid, step.cx.me);
+        let last = self.stand().position.txid;
+        let me = step.cx.me;
         let Role::Primary(primary) = &self.role else { return };
+
+        // A commit also waits for the proposed members: the registry may already list them, and any
+        // member may become the next primary.
         let proposed = primary.writing.iter().flat_map(|(_, members, _)| members);
         let awaited = || self.peers.iter().filter(|(_, peer)| peer.is_awaited).map(|(id, _)| id);
         let counts: SortedSet<&NodeId> =
@@ -195,27 +222,33 @@ impl Replication {
         let slowest = has.first();
         bug!(half_of_them_will_do => let slowest = has.get(has.len() / 2));
         let everywhere = slowest.copied().unwrap_or(last);
+
         let have = primary.members.len();
         let enough = self.is_enough(have);
         let round_trips =
             primary.members.iter().chain(awaited()).filter_map(|id| self.peers.get(id));
         let patience_us =
             round_trips.map(|peer| 2 * peer.round_trip_us).fold(self.config.patience_us, u64::max);
+
         let Role::Primary(primary) = &mut self.role else { return };
         if enough && everywhere > primary.durable {
-            (primary.durable, primary.commit_deadline) = (everywhere, None);
+            primary.durable = everywhere;
+            primary.commit_deadline = None;
             step.fx.emit_now(Event::Durable(everywhere));
         }
+
         let waits = primary.durable < last;
         if !waits {
             primary.commit_deadline = None;
         } else if primary.commit_deadline.is_none() {
             primary.commit_deadline = Some(step.cx.now.after_us(patience_us));
         }
+
         let short = waits && !enough;
         if core::mem::replace(&mut primary.short, short) != short && short {
             step.fx.emit_now(Event::Short { have, want: self.required_copies() });
         }
+
         self.add(step);
     }
 
@@ -230,6 +263,7 @@ impl Replication {
             bug!(added_before_it_has_all => let has_all = peer.acked.is_some());
             has_all && peer.hold_down_until.is_none()
         };
+
         let new = self.peers.iter().find(|(id, peer)| !members.contains(*id) && is_complete(peer));
         if let Some((new, _)) = new {
             let mut members = members.clone();
@@ -255,12 +289,14 @@ impl Replication {
         if entry.token != primary.token {
             return self.promise(step, entry.token);
         }
+
         // A removed member must pass the hold-down time again.
         for removed in primary.members.difference(&entry.members) {
             if let Some(peer) = self.peers.get_mut(removed) {
                 peer.hold_down_until = Some(step.cx.now.after_us(self.config.settle_us.max(1)));
             }
         }
+
         primary.members = entry.members;
         // A write that expects an earlier revision can no longer succeed.
         primary.writing.take_if(|(revision, ..)| *revision < self.registered.revision);
@@ -270,6 +306,7 @@ impl Replication {
     pub(crate) fn primary_tick(&mut self, step: &mut StepContext<'_>) {
         let now = step.cx.now;
         let due = |at: &mut Time| *at <= now;
+
         let mut again = Vec::new();
         for (id, peer) in &mut self.peers {
             peer.hold_down_until.take_if(due);
@@ -277,6 +314,7 @@ impl Replication {
                 again.push(*id);
             }
         }
+
         for id in again {
             let Some(peer) = self.peers.get_mut(&id) else { continue };
             bug!(changes_are_queued_twice => peer.sent = peer.acked.unwrap_or(peer.sent));
@@ -289,10 +327,12 @@ impl Replication {
                 None => self.fence_peer(step, id),
             }
         }
+
         let Role::Primary(primary) = &mut self.role else { return };
         if let Some((_, members, _)) = primary.writing.take_if(|(.., again)| *again <= now) {
             self.write(step, members);
         }
+
         let Role::Primary(primary) = &mut self.role else { return };
         if primary.commit_deadline.take_if(due).is_some() {
             self.on_commit_timeout(step);
@@ -307,10 +347,13 @@ impl Replication {
         for peer in self.peers.values_mut().filter(|peer| peer.is_awaited) {
             peer.note_trailing(false, step.cx.now);
         }
+
         self.shrink_in_sync_set(step, |acked| acked > durable);
         let Role::Primary(Primary { members, short: false, .. }) = &self.role else { return };
-        let has_it = |id: &&NodeId| self.peers.get(*id).is_some_and(|it| it.acked > Some(durable));
+        let has_it =
+            |id: &&NodeId| self.peers.get(*id).is_some_and(|peer| peer.acked > Some(durable));
         let have = 1 + members.iter().filter(has_it).count();
+
         if !self.is_enough(have)
             && let Role::Primary(primary) = &mut self.role
             && primary.stuck_at.replace(durable) != Some(durable)
@@ -328,6 +371,7 @@ impl Replication {
         will_do: impl Fn(u64) -> bool,
     ) {
         let Role::Primary(Primary { members, writing: None, .. }) = &self.role else { return };
+
         let stays = |id: &&NodeId| {
             **id == step.cx.me
                 || self.peers.get(*id).and_then(|peer| peer.acked).is_some_and(&will_do)
@@ -336,6 +380,8 @@ impl Replication {
         if rest.len() == members.len() || !self.is_enough(rest.len()) {
             return;
         }
+
+        // Commits wait for the old set until the registry has confirmed the new one.
         self.write(step, rest.clone());
         bug!(goes_on_before_the_registry_knows => if let Role::Primary(primary) = &mut self.role {
             primary.members = rest;

@@ -213,6 +213,7 @@ impl Replication {
         });
         step.fx.persist(record);
         self.records += 1;
+
         // A power failure may cut a snapshot off from its `Lost` record. It would then pass for that
         // of an intact replica, unless its history is empty.
         let is_ambiguous = self.lost && self.state.history != History::default();
@@ -238,6 +239,7 @@ impl Replication {
         self.lost = true;
         self.persist_snapshot(step);
         bug!(damaged_copies_count => self.lost = false);
+
         match core::mem::replace(&mut self.role, Role::Copy) {
             Role::Copy => {}
             Role::Leading(Takeover { token, .. }) => {
@@ -252,9 +254,11 @@ impl Replication {
         if token <= self.state.promised {
             return;
         }
+
         self.state.promised = token;
         self.fetching = None;
         self.persist_record(step, Record::Promised(token));
+
         match core::mem::replace(&mut self.role, Role::Copy) {
             Role::Copy => {}
             Role::Leading(Takeover { token, .. }) => {
@@ -292,19 +296,26 @@ impl Replication {
                 *token
             }
         };
+
         if token < self.state.promised {
             return self.send_position(step, from);
         }
+
+        // The token is promised even if the rest of the message is ignored.
         self.promise(step, token);
         self.last_primary_contact = Some(step.cx.now);
+
         // No other node can have this node's own token, so a leader ignores the message.
         if self.role != Role::Copy || self.fetching.is_some() {
             return;
         }
+
         match message {
             // A lost replica cannot know whether these changes are all that it is missing.
             Message::Append { .. } if self.lost => self.fetch(step, from),
             Message::Append { after, changes, .. } => {
+                // Apply only what continues this replica's history. The reply tells the primary
+                // where that ends.
                 let mut before = after;
                 for change in changes {
                     let next = change.stand;
@@ -352,6 +363,7 @@ impl Replication {
             // parts of it under other numbers.
             Role::Copy | Role::Leading(_) => 0,
         };
+
         self.apply(step, Change { stand: ChangeId { token, position }, body });
         if matches!(self.role, Role::Primary(_)) {
             self.replicate_change(step);
@@ -368,10 +380,12 @@ impl Replication {
         let Some((_, from)) = self.fetching.take_if(|(awaited, _)| *awaited == ticket) else {
             return;
         };
+
         let found = found.filter(|(change, history)| history.stand() == change.stand);
         if let Role::Leading(_) = &self.role {
             return self.on_member_fetched(step, from, found);
         }
+
         // The primary may have lost its data since the request, leaving some commits only here. If
         // it has not, it repeats the request.
         if let Some((change, history)) = found.filter(|(_, history)| history != History::LOST) {
@@ -382,8 +396,10 @@ impl Replication {
 
     pub(crate) fn replace(&mut self, step: &mut StepContext<'_>, change: Change, history: History) {
         let (from, to) = (self.stand(), change.stand);
+        // The file is quarantined if it has changes that the new history lacks.
         let quarantine = !history.has(from);
         bug!(nothing_is_set_aside => let quarantine = false);
+
         self.state.history = history.clone();
         self.lost = false;
         self.window.begin(to);
@@ -394,7 +410,10 @@ impl Replication {
     fn command(&mut self, step: &mut StepContext<'_>, command: Command) {
         match command {
             Command::Lead(token) => self.lead(step, token),
-            Command::Resign => (self.role, self.fetching) = (Role::Copy, None),
+            Command::Resign => {
+                self.role = Role::Copy;
+                self.fetching = None;
+            }
             Command::Changed { position, body } => self.on_changed(step, position, body),
             Command::Lost => self.on_lost(step),
             Command::Fetched { ticket, found } => self.on_fetched(step, ticket, found),
@@ -403,6 +422,7 @@ impl Replication {
                 if registered.revision < self.registered.revision {
                     return;
                 }
+
                 self.registered = registered;
                 match &self.role {
                     Role::Copy => {}
@@ -438,15 +458,21 @@ impl Machine for Replication {
                 // Earlier versions applied individual changes to a lost replica.
                 self.lost &= change.stand.token == 0;
             }
-            Record::Replaced { history, .. } => (state.history, self.lost) = (history, false),
+            Record::Replaced { history, .. } => {
+                state.history = history;
+                self.lost = false;
+            }
             Record::Kept(all) => {
                 // An empty history implies that the replica is lost. The `Lost` record that should
                 // follow may be missing after a power failure.
                 self.lost = all.history == History::default();
-                (*state, self.records) = (*all, 0);
+                *state = *all;
+                self.records = 0;
             }
             Record::Lost => self.lost = true,
         }
+
+        // The window is not rebuilt, so a replica that is behind the restored state compares pages.
         self.window.begin(self.state.history.stand());
     }
 

@@ -25,6 +25,7 @@ impl Replication {
         if token <= self.state.promised {
             return step.fx.emit(Event::CannotLead { token, why: Why::Overtaken });
         }
+
         self.promise(step, token);
         // Peer state from an earlier term as primary is stale.
         self.peers.values_mut().for_each(|peer| *peer = Peer::default());
@@ -36,6 +37,7 @@ impl Replication {
             fetch_target: None,
             until: None,
         });
+
         self.claim(step);
     }
 
@@ -49,7 +51,9 @@ impl Replication {
     /// no longer change the in-sync set.
     pub(crate) fn claim(&mut self, step: &mut StepContext<'_>) {
         let Role::Leading(leading) = &mut self.role else { return };
-        let (token, me) = (leading.token, step.cx.me);
+        let token = leading.token;
+        let me = step.cx.me;
+
         let members = match &self.registered.in_sync {
             Some(entry) if entry.token > token => return self.give_up(step, token, Why::Overtaken),
             Some(entry) if entry.token == token => {
@@ -71,6 +75,7 @@ impl Replication {
             // The first primary of a database is the only member of its in-sync set.
             None => [me].into(),
         };
+
         leading.until = Some(step.cx.now.after_us(RETRY_US));
         let in_sync = InSync { token, primary: me, members };
         step.fx.emit(Event::Write { revision: self.registered.revision, in_sync });
@@ -82,6 +87,7 @@ impl Replication {
         // The registry write is the only measure so far of how slow the network is.
         let round_trip_us = step.cx.now.since_us(leading.started_at).min(MAX_ROUND_TRIP_US);
         leading.until = Some(step.cx.now.after_us(self.config.patience_us.max(2 * round_trip_us)));
+
         let token = leading.token;
         self.peers.values_mut().for_each(|peer| peer.round_trip_us = round_trip_us);
         self.peers.keys().for_each(|peer| step.fx.send(*peer, Message::Seal { token }));
@@ -117,6 +123,7 @@ impl Replication {
         };
         let lacks = |member: &&NodeId| **member != step.cx.me && !positions.contains_key(*member);
         let lacking: alloc::vec::Vec<NodeId> = self.members().filter(lacks).copied().collect();
+
         let Role::Leading(Takeover { silent, until, .. }) = &mut self.role else { return };
         if lacking.is_empty() {
             self.fetch_or_become_primary(step);
@@ -133,26 +140,30 @@ impl Replication {
         let Role::Leading(Takeover {
             token,
             member_positions: Some(positions),
-            fetch_target: wants,
+            fetch_target,
             until,
             ..
         }) = &mut self.role
         else {
             return;
         };
+
         if self.fetching.is_some() {
             return;
         }
         *until = None;
+
         let history = &self.state.history;
         bug!(takeover_ignores_the_answers => positions.values_mut().for_each(|id| *id = history.stand()));
         let beyond = positions.iter().filter(|(_, id)| !history.has(**id));
         if let Some((peer, id)) = beyond.max_by_key(|(_, id)| **id) {
             let peer = *peer;
-            *wants = Some(*id);
+            *fetch_target = Some(*id);
             return self.fetch(step, peer);
         }
-        let (token, positions) = (*token, core::mem::take(positions));
+
+        let token = *token;
+        let positions = core::mem::take(positions);
         let members: BTreeSet<NodeId> = self.members().copied().collect();
         if self.lost {
             // Any other non-empty member has every acknowledged commit, and this replica now
@@ -165,8 +176,10 @@ impl Replication {
             self.lost = false;
             self.persist_snapshot(step);
         }
+
         self.role = Role::Primary(Primary::new(token, members, own.position.txid));
         step.fx.emit(Event::Ready(own));
+
         let peers: alloc::vec::Vec<NodeId> = self.peers.keys().copied().collect();
         for peer in peers {
             match positions.get(&peer) {
@@ -174,6 +187,7 @@ impl Replication {
                 None => self.fence_peer(step, peer),
             }
         }
+
         // Remove the members that just timed out, so that the program's first commit does not wait
         // for them again.
         self.shrink_in_sync_set(step, |acked| acked >= own.position.txid);
@@ -188,15 +202,17 @@ impl Replication {
         from: NodeId,
         found: Option<(Change, History)>,
     ) {
-        let Role::Leading(Takeover { fetch_target: wants, .. }) = &mut self.role else { return };
-        let wanted = wants.take();
+        let Role::Leading(Takeover { fetch_target, .. }) = &mut self.role else { return };
+        let wanted = fetch_target.take();
         let own = self.state.history.last_under_token().filter(|_| !self.lost);
+
         // The member may have lost its data since it reported its position, or its disk may have
         // been rolled back. Either way it is still listed as in sync, but lacks acknowledged commits.
         let is_current = |history: &History| {
             bug!(fetched_states_are_taken_unseen => return true);
             wanted.is_some_and(|id| history.has(id)) && history.last_under_token() >= own
         };
+
         match found.filter(|(_, history)| is_current(history)) {
             Some((change, history)) => {
                 // Two members may have diverged from each other. To avoid alternating between them,
@@ -219,6 +235,7 @@ impl Replication {
                 }
             }
         }
+
         self.fetch_or_become_primary(step);
     }
 
@@ -239,6 +256,7 @@ impl Replication {
         if leading.until.is_none_or(|until| until > step.cx.now) {
             return;
         }
+
         leading.until = None;
         if leading.member_positions.is_some() {
             self.fetch_or_become_primary(step);

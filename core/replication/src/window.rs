@@ -39,9 +39,11 @@ impl Window {
         if change.body.is_empty() || change.body.len() > CHANGE_BYTES::get() {
             return self.begin(change.stand);
         }
+
         self.bytes += change.body.len();
         self.changes.push_back(change.clone());
         self.ends.push_back(self.ends.back().unwrap_or(&0) + change.body.len() as u64);
+
         while self.bytes > WINDOW_BYTES::get() || self.changes.len() > WINDOW_CHANGES::get() {
             let Some(oldest) = self.changes.pop_front() else { break };
             self.ends.pop_front();
