@@ -243,6 +243,7 @@ impl ReplicaFile {
     ) -> Result<Option<Recovery>, E> {
         let record = ReplicaRecord::read(host.disk())?;
         self.update(host, |status| status.edited = record.change.is_some());
+
         let mut redo = redo.peekable();
         let is_absent = record.phase == Phase::Absent;
         bug!(first_state_is_lost_in_a_crash => let is_absent = false);
@@ -250,6 +251,7 @@ impl ReplicaFile {
             mark = Some(make_room(host, position)?);
             host.command(ReplicaCommand::Back)?;
         }
+
         let recovery = match mark {
             Some(mark) => match self.open_replica(host, mark, redo) {
                 Err(why) if host.disk().has_found_damage() => {
@@ -259,6 +261,7 @@ impl ReplicaFile {
             },
             None => self.open_left_by_program(host, redo.last())?,
         };
+
         if recovery.is_none() {
             self.update(host, |status| status.read = true);
         }
@@ -275,8 +278,10 @@ impl ReplicaFile {
         if mark.page_size > 0 && !has(host.disk(), Probe::Database)? {
             return Err(mark_lost(host)?.into());
         }
+
         host.disk().open(mark.page_size)?;
         self.applied = mark.applied;
+
         let mut expected = mark.checksum;
         let mut fetched = Vec::new();
         for (position, record) in redo {
@@ -288,16 +293,18 @@ impl ReplicaFile {
             self.dirty = true;
             fetched.extend(matches!(record, Record::Replaced { .. }).then_some(expected));
         }
+
         if expected != 0 && expected != host.disk().checksum() {
             return Err(mark_lost(host)?.into());
         }
         if expected != 0 {
             // Earlier versions logged a loss before they recorded it, and could crash in between.
-            if host.query(|it, _| it.copy.stand() == ChangeId::default())? {
+            if host.query(|machine, _| machine.copy.stand() == ChangeId::default())? {
                 return loss::reset(host, None).map(|()| Some(Recovery::InterruptedReset));
             }
             loss::check_log(host, self.applied)?;
         }
+
         self.mode = FileMode::Copy;
         self.set_exists(host);
         self.fsync(host)?;
@@ -305,6 +312,7 @@ impl ReplicaFile {
             // A leftover file does no harm.
             let _ = host.disk().remove_fetched(checksum);
         }
+
         self.resolve_if_unchanged(host)?;
         self.reject_stray_wal(host).map(|()| None)
     }
@@ -342,15 +350,20 @@ impl ReplicaFile {
         let (Record::Change(change) | Record::Replaced { change, .. }) = record else {
             return Ok(());
         };
+
         let to = change.stand.position;
         let is_own = self.own.pop_front_if(|own| *own == to).is_some();
         if is_own || is_stamp(record) {
             self.applied = self.applied.max(position + 1);
             return Ok(());
         }
+
+        // The file must never be ahead of the log. The query waits until the record is durable.
         if position >= self.durable {
             self.durable = host.query(|_, log| log.next)?;
         }
+
+        // If a step below fails, the file stays unusable until the replica is reopened.
         match core::mem::replace(&mut self.mode, FileMode::Nothing) {
             FileMode::Copy => {
                 let checked = check_untouched(host.disk());
@@ -362,12 +375,14 @@ impl ReplicaFile {
                 return Err(ReplicaError::ChangeWhileAttached.into());
             }
         }
+
         let before = host.disk().checksum();
         let sum = apply(host, record, true)?;
         self.wrote_last &= sum == before;
         if sum != host.disk().checksum() {
             return Err(ReplicaError::WrongChecksum(host.disk().path(), to.txid).into());
         }
+
         self.mode = FileMode::Copy;
         self.applied = position + 1;
         self.dirty = true;
@@ -410,6 +425,7 @@ impl ReplicaFile {
         if self.mode != FileMode::Copy {
             return Ok(());
         }
+
         let checksum = host.disk().checksum();
         offline::record_closed(host.disk(), checksum, (stopped, self.wrote_last))
     }
@@ -434,6 +450,7 @@ impl ReplicaFile {
         if let Some(index) = self.unverified {
             (_, self.unverified) = self.scrub(host, index)?;
         }
+
         match self.mode {
             FileMode::Program => {
                 self.read_unsynced(host)?;
@@ -441,6 +458,7 @@ impl ReplicaFile {
                     // The page may only have changed while it was read.
                     self.scrub_all(host)?;
                 }
+
                 if now.since_us(self.trimmed_at) >= FSYNC_INTERVAL_US {
                     self.trimmed_at = now;
                     self.track_unsynced(host)?;
@@ -469,12 +487,15 @@ impl ReplicaFile {
         if self.mode != FileMode::Copy {
             return Ok(());
         }
+
         let disk = host.disk();
         if self.damaged {
             return Err(ReplicaError::Touched(disk.path()).into());
         }
         check_untouched(disk)?;
+
         if core::mem::take(&mut self.dirty) {
+            // The mark must not be ahead of the file, nor the log be trimmed ahead of the mark.
             disk.fsync()?;
             AppliedMark::of(disk, self.applied).store(disk)?;
             host.notify(Notice::Applied(self.applied));
@@ -488,6 +509,7 @@ fn make_room<E: DiskError>(host: &mut impl Host<E>, position: u64) -> Result<App
     if let Some(name) = host.disk().quarantine_existing()? {
         report_quarantined(host, name);
     }
+
     let disk = host.disk();
     let mark = AppliedMark { applied: position, page_size: 0, checksum: 0 };
     bug!(partial_file_has_no_mark => return ReplicaRecord::update(disk, |it| it.phase = Phase::IN_USE).map(|()| mark));

@@ -156,6 +156,7 @@ impl Machine for ReplicaMachine {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         self.is_registered |=
             matches!(input, Input::Command(ReplicaCommand::Copy(Command::Registered(_))));
+
         let input = match input {
             Input::Start => Input::Start,
             Input::Tick => Input::Tick,
@@ -185,7 +186,8 @@ impl Machine for ReplicaMachine {
                 return;
             }
             Input::Command(ReplicaCommand::Lose) => {
-                (self.attached, self.is_resetting) = (true, true);
+                self.attached = true;
+                self.is_resetting = true;
                 Input::Command(Command::Lost)
             }
             Input::Command(ReplicaCommand::Close) => {
@@ -197,12 +199,16 @@ impl Machine for ReplicaMachine {
                 return;
             }
         };
-        let (message, record, event) = (|message| message, |record| record, ReplicaEvent::Copy);
-        let through = &mut Through { fx, message, record, event };
+
+        let message = |message| message;
+        let record = |record| record;
+        let through = &mut Through { fx, message, record, event: ReplicaEvent::Copy };
         self.copy.handle(cx, input, through);
+
         if let Some(stamp) = self.stamp().filter(|_| !self.is_frozen) {
             self.copy.handle(cx, Input::Command(stamp), &mut InOrder(through));
         }
+
         self.publish(cx.me, fx);
     }
 

@@ -200,6 +200,7 @@ pub fn prepare<E: DiskError>(
     bug!(damaged_log_is_never_rebuilt => if circumstances.log == LogCondition::Damaged {
         return Err(super::disk::ReplicaError::Unusable("the log is damaged".into()).into());
     });
+
     let stored = disk.read_record()?;
     let before = stored.clone().intact();
     let creates_directories = circumstances.creates_directories;
@@ -208,21 +209,25 @@ pub fn prepare<E: DiskError>(
         Opening::Refused(seal) => return Ok(Prepared::Refused(seal)),
         Opening::Continues { record, has_damaged_file, loss } => (record, has_damaged_file, loss),
     };
+
     if before.as_ref() != Some(&record) {
         disk.write_record(&record)?;
     }
+
     // The phase is stored before the log is touched and left after, so an interruption repeats this.
     if record.phase == Phase::Resetting {
         disk.discard_log()?;
         record.phase = Phase::IN_USE;
         disk.write_record(&record)?;
     }
+
     if seen.file.has_sentinel {
         disk.remove_sentinel()?;
     }
     if creates_directories {
         disk.create_directories()?;
     }
+
     Ok(Prepared::Ready(Box::new(Loaded::new(record, config, has_damaged_file)), loss))
 }
 
@@ -234,13 +239,16 @@ fn observe<E: DiskError>(
     let mut seen =
         Observed { circumstances, has_moved: false, file: FileFacts::default(), checksum: None };
     let Some(record) = record else { return Ok(seen) };
+
     seen.has_moved =
         record.location.as_ref().zip(disk.location()).is_some_and(|(then, now)| *then != now);
+
     // Otherwise a file that cannot be examined must not keep another replica's from replacing it.
     let was_lost = record.lent.is_some() && record.before_loss.is_some();
     if matches!(record.phase, Phase::Closed(..)) || record.seal.is_some() || was_lost {
         seen.file = FileFacts::of(disk)?;
     }
+
     if record.seal.is_some_and(|seal| seen.file.fingerprint == Some(seal.file)) {
         seen.checksum = disk.checksum_at_rest()?;
     }
@@ -262,6 +270,7 @@ impl Loaded {
                 copy.restore(Record::Kept(Box::new(ReplicaState { promised, history })));
             }
         }
+
         let mark = phase.mark();
         let log = ReplicaLog::new(mark.map_or(0, |mark| mark.applied), copy.stand().position);
         Loaded { machine: ReplicaMachine::new(copy, mark.is_none()), log, mark }

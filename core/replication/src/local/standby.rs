@@ -46,10 +46,12 @@ impl StandbyFile {
         if !disk.probe_standby()? {
             disk.replay_own_replica()?;
         }
+
         // Mark first, so that a partly removed directory is never opened as a replica.
         disk.mark_standby()?;
         // Its log will no longer describe the file.
         disk.discard_own_replica()?;
+
         let exists = has(disk, Probe::Database)?;
         let mark = ReplicaRecord::read_or_lost(disk)?.phase.mark().filter(|_| exists);
         let is_open = mark.map_or(Ok(false), |mark| open_or_quarantine(disk, mark.page_size))?;
@@ -60,6 +62,7 @@ impl StandbyFile {
             }
             return Ok(StandbyFile { changes: 0, is_own, is_damaged: false });
         };
+
         let mut file = StandbyFile { changes: mark.applied, is_own: false, is_damaged: false };
         bug!(standby_change_is_not_redone => return Ok(file));
         let mut expected = mark.checksum;
@@ -74,6 +77,7 @@ impl StandbyFile {
             }
         }
         file.is_own = disk.checksum() != expected;
+
         Ok(file)
     }
 
@@ -92,6 +96,7 @@ impl StandbyFile {
         if !disk.probe_standby()? {
             return Ok(());
         }
+
         if !is_complete {
             let file = StandbyFile::open(disk)?;
             disk.release();
@@ -100,6 +105,7 @@ impl StandbyFile {
                 disk.quarantine_existing()?;
             }
         }
+
         disk.unmark_standby()
     }
 
@@ -127,6 +133,7 @@ impl StandbyFile {
         if reads_pages && self.changes().is_some() {
             disk.verify()?;
         }
+
         // After a crash, only the pages that were being applied may be redone.
         while let Some(abandoned) = disk.fetched()? {
             disk.remove_fetched(abandoned)?;
@@ -164,15 +171,18 @@ impl StandbyFile {
         is_lost: bool,
     ) -> Result<Option<D::Name>, E> {
         check_untouched(disk)?;
+
         bug!(standby_overwrites_own_commits => let is_lost = false);
         let quarantined = (self.is_own && is_lost).then(|| disk.quarantine_copy()).transpose()?;
         if quarantined.is_some() {
             disk.prune_quarantined();
         }
+
         if self.changes().is_none() {
             // Mark the file as a replica first, so that the change is applied again after a crash.
             disk.write_record(&ReplicaRecord::following(AppliedMark::of(disk, 0)))?;
         }
+
         self.put(disk, to.checksum)?;
         match disk.checksum() == to.checksum {
             true => Ok(quarantined),
@@ -183,8 +193,10 @@ impl StandbyFile {
     fn put<E: DiskError>(&mut self, disk: &mut impl Disk<E>, checksum: u64) -> Result<(), E> {
         let applied = disk.apply_fetched(checksum)?;
         disk.fsync()?;
+
         self.changes = applied;
         self.is_own = false;
+
         // Record the expected checksum, so that a file which differs never counts as a replica.
         let mark = AppliedMark { checksum, ..AppliedMark::of(disk, applied) };
         disk.write_record(&ReplicaRecord::following(mark))?;
@@ -209,6 +221,7 @@ pub fn replay_log<E: DiskError>(
     if is_missing || has(disk, Probe::Wal)? {
         return Ok(());
     }
+
     let is_pending = |(position, record): &(u64, Record)| {
         *position >= mark.applied && matches!(record, Record::Change(_) | Record::Replaced { .. })
     };
@@ -216,6 +229,7 @@ pub fn replay_log<E: DiskError>(
     if pending.peek().is_none() {
         return Ok(());
     }
+
     let replayed = redo(disk, mark, pending);
     disk.release();
     // A retry would fail too, and the primary zone's database replaces this one.

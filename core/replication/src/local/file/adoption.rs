@@ -104,6 +104,7 @@ impl ReplicaFile {
             }
             return host.command(ReplicaCommand::Back).map(|()| None);
         }
+
         let checksum = host.disk().checksum();
         let record = ReplicaRecord::read(host.disk())?;
         if known.is_lost {
@@ -115,6 +116,7 @@ impl ReplicaFile {
         } else if expected.is_some_and(|expected| expected != checksum) {
             return Err(mark_lost(host)?.into());
         }
+
         if checksum != known.last.position.checksum {
             let is_unverified = self.status.edited || record.phase.uncaptured().is_unbounded;
             if is_unverified && !known.is_lost {
@@ -125,11 +127,13 @@ impl ReplicaFile {
             self.own.push_back(position);
             host.command(ReplicaCommand::Copy(Command::Changed { position, body: Bytes::new() }))?;
         }
+
         self.mode = FileMode::Copy;
         // The query waits until that change is durable. A mark that is ahead of the log would count as damage.
         self.applied = host.query(|_, log| log.next)?;
         self.dirty = true;
         self.fsync(host)?;
+
         self.resolve_if_unchanged(host)?;
         self.set_exists(host);
         host.command(ReplicaCommand::Back).map(|()| None)
@@ -155,6 +159,7 @@ impl ReplicaFile {
             }
             Err(error) => error,
         };
+
         match (error.kind, is_lost) {
             (FileErrorKind::Locked, _) | (FileErrorKind::Io, false) => return Err(error.into()),
             (_, false) => return Err(mark_lost(host)?.because(&error).into()),
@@ -164,6 +169,7 @@ impl ReplicaFile {
             }
             (_, true) => {}
         }
+
         // The file will be replaced from another replica, if there is one.
         self.update(host, |status| status.why = error.message);
         Ok(false)
@@ -203,12 +209,15 @@ impl ReplicaFile {
         if self.mode != FileMode::Copy {
             return Ok(Err(ReplicaError::NothingToReplace.into()));
         }
+
         let disk = host.disk();
         ReplicaRecord::update(disk, |it| it.phase = Phase::IN_USE)?;
         self.mode = FileMode::Nothing;
         disk.release();
+
         let replaced = disk.copy_ownership(other).and_then(|()| disk.replace(other));
         let done = replaced.map(|old| old.into_iter().for_each(|it| report_quarantined(host, it)));
+
         let recovery = self.adopt_file(host)?;
         fail_on(recovery, host.disk()).map(|()| done)
     }

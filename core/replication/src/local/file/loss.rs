@@ -61,9 +61,11 @@ pub(super) fn check_log<E: DiskError>(host: &mut impl Host<E>, applied: u64) -> 
 pub(super) fn reset<E: DiskError>(host: &mut impl Host<E>, checksum: Option<u64>) -> Result<(), E> {
     // The history must be final before it is saved, or the replica could acknowledge a change after it.
     host.command(ReplicaCommand::Freeze)?;
-    let (promised, intact) = host.query(|it, _| {
-        (it.copy.promised(), (!it.copy.is_lost()).then(|| it.copy.history().clone()))
+    let (promised, intact) = host.query(|machine, _| {
+        let intact = (!machine.copy.is_lost()).then(|| machine.copy.history().clone());
+        (machine.copy.promised(), intact)
     })?;
+
     let mut record = ReplicaRecord::read(host.disk())?;
     let history = intact.or(record.before_loss.take());
     let resumed = history.clone().filter(|it| Some(it.stand().position.checksum) == checksum);
@@ -73,6 +75,7 @@ pub(super) fn reset<E: DiskError>(host: &mut impl Host<E>, checksum: Option<u64>
         record.change = None;
     }
     host.disk().write_record(&record)?;
+
     // The record has decided. This only tells the primary, and the operations that wait.
     host.command(ReplicaCommand::Lose)
 }

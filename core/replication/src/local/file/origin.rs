@@ -85,11 +85,13 @@ impl ReplicaFile {
             }
             return self.adopt_file(host);
         }
+
         if let Some((position, record)) = last
             && self.redo_last_commit(host, position, &record)?
         {
             return Ok(None);
         }
+
         // The WAL belongs to the file that was previously at this path. But a single replica has to
         // continue with whatever is there.
         if self.copies > 1 {
@@ -102,10 +104,12 @@ impl ReplicaFile {
     fn was_left_by_program<E: DiskError>(&self, host: &mut impl Host<E>) -> Result<bool, E> {
         bug!(file_replaced_after_a_crash_is_trusted => return Ok(true));
         bug!(single_copy_trusts_any_file => if self.copies == 1 { return Ok(true) });
+
         let last =
             host.query(|it, log| log.known.back().copied().filter(|_| !it.copy.is_lost()))?;
         // A lost replica's file is only a candidate, which is compared with the other replicas later.
         let Some(last) = last else { return Ok(true) };
+
         let disk = host.disk();
         let record = ReplicaRecord::read(disk)?;
         match required_checksum(&record, &FileFacts::of(disk)?, last) {
@@ -126,10 +130,12 @@ impl ReplicaFile {
         else {
             return Ok(false);
         };
+
         let disk = host.disk();
         if checksum_after(disk, &[before])?.is_none() {
             return Ok(false);
         }
+
         let has_body = !change.body.is_empty();
         bug!(previous_state_is_trusted => if has_body { return self.adopt_file(host).map(|_| true) });
         if !has_body || !disk.take()? || disk.checksum() != before {
@@ -137,6 +143,7 @@ impl ReplicaFile {
             // The last commit may have failed, and been overwritten by the program's next attempt.
             return clear_damage(disk).map(|()| false);
         }
+
         // From here on, a crash leaves an ordinary replica.
         AppliedMark::of(disk, position).store(disk)?;
         self.mode = FileMode::Copy;

@@ -27,19 +27,22 @@ impl ReplicaFile {
             }
             return host.disk().fsync_wal();
         }
+
         self.mode = FileMode::Nothing;
         let followed = host.disk().follow(change_id.position.txid);
         lose_if_damaged(host, followed)?;
+
         let disk = host.disk();
         let file = disk.fingerprint()?;
         let location = disk.location();
         // Only now that it is verified: a file that was changed from outside must not pass for a program's.
-        ReplicaRecord::update(disk, |it| {
-            it.phase = Phase::IN_USE;
-            it.lent = Some(file);
-            it.location = location;
-            it.change = None;
+        ReplicaRecord::update(disk, |record| {
+            record.phase = Phase::IN_USE;
+            record.lent = Some(file);
+            record.location = location;
+            record.change = None;
         })?;
+
         self.mode = FileMode::Program;
         self.wrote_last = true;
         bug!(changes_reach_an_attached_file => host.command(ReplicaCommand::Back)?);
@@ -59,6 +62,7 @@ impl ReplicaFile {
         if self.mode != FileMode::Program {
             return Err(ReplicaError::NotAttached.into());
         }
+
         loop {
             let (position, body) = match host.disk().capture(reach) {
                 Ok(Some(change)) => change,
@@ -69,6 +73,7 @@ impl ReplicaFile {
                 // The log cannot redo this commit, so a power failure must not undo it.
                 host.disk().fsync_wal()?;
             }
+
             self.own.push_back(position);
             host.command(ReplicaCommand::Copy(Command::Changed { position, body }))?;
         }
@@ -105,6 +110,7 @@ impl ReplicaFile {
     ) -> Result<u64, E> {
         let before = if self.mode == FileMode::Program { host.disk().captured().txid } else { 0 };
         let after = self.capture_commits(host, Reach::Committed)?;
+
         if after > before && !self.status.unsynced_commits {
             self.update(host, |status| status.unsynced_commits = true);
             // These commits get a whole interval in which to reach the other replicas.
@@ -129,11 +135,13 @@ impl ReplicaFile {
         let is_needed = self.status.unsynced_commits
             && host.query(move |it, _| it.copy.has_only_copy_of(earlier))?;
         bug!(manual_write_hides_later_damage => let is_needed = self.warned || self.status.unsynced_commits);
+
         let disk = host.disk();
         let recorded = ReplicaRecord::read(disk)?.phase.uncaptured();
         if recorded.is_unbounded == is_needed {
             return Ok(());
         }
+
         let phase = Phase::InUse(Uncaptured { is_unbounded: is_needed, ..recorded });
         ReplicaRecord::update(disk, |it| it.phase = phase)
     }
@@ -144,6 +152,7 @@ impl ReplicaFile {
         if was_lent {
             self.capture_commits(host, Reach::Committed)?;
         }
+
         host.command(ReplicaCommand::Copy(Command::Resign))?;
         // An attachment that was cancelled halfway has reached the machine, but not the file.
         if was_lent { self.back_to_replica(host) } else { host.command(ReplicaCommand::Back) }
@@ -157,9 +166,11 @@ impl ReplicaFile {
         self.capture_commits(host, Reach::Committed)?;
         // Recovery also applies a commit that the program did not live to publish.
         self.capture_commits(host, Reach::Written)?;
+
         let captured = host.disk().captured().checksum;
         self.mode = FileMode::Nothing;
         host.disk().release();
+
         let recovery = self.adopt_captured(host, captured)?;
         // The operation that waits for the file cannot continue on a reopened replica.
         fail_on(recovery, host.disk())

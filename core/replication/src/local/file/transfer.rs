@@ -43,11 +43,13 @@ impl ReplicaFile {
         fill: impl FnOnce(&mut H::Disk, u64) -> Result<T, FileError>,
     ) -> Result<(T, History), E> {
         self.capture_written(host)?;
+
         let me = self.me;
         let history =
             host.query(move |it, _| it.is_trusted(me).then(|| it.copy.own_history().clone()))?;
         let disk = host.disk();
         let history = history.ok_or_else(|| ReplicaError::Untrusted(disk.path()))?;
+
         let position = history.stand().position;
         let is_current = match self.mode {
             FileMode::Copy => disk.checksum() == position.checksum,
@@ -57,6 +59,7 @@ impl ReplicaFile {
         if !is_current {
             return Err(ReplicaError::JustChanged.into());
         }
+
         self.note_damage(fill(disk, position.txid)).map(|filled| (filled, history))
     }
 
@@ -76,6 +79,7 @@ impl ReplicaFile {
         if !alone && host.query(|machine, _| machine.copy.is_lost())? {
             return Err(ReplicaError::Untrusted(host.disk().path()).into());
         }
+
         match self.mode {
             FileMode::Nothing if self.status.why.is_empty() => {
                 Err(ReplicaError::Missing(host.disk().path()).into())
