@@ -157,12 +157,19 @@ pub struct Log {
     /// The highest ballot number that this node has seen in a rejection.
     seen: u64,
     entries: Entries,
+    /// Invariant: it ends at `entries.base()`, which is zero if there is none.
     snapshot: Option<Snapshot>,
+    /// Invariant: no entry has a higher ballot, and a node prepares and leads only under this one.
     promised: Ballot,
+    /// Invariant: `entries.base().index <= commit <= entries.last_index()`.
     commit: u64,
     /// The index up to which committed entries have been emitted to the parent.
+    ///
+    /// Invariant: `emitted <= commit`. Once the log has started, they are equal between steps.
     emitted: u64,
     /// The ballot of the current leader, if known.
+    ///
+    /// Invariant: `leader <= promised`, and it is `None` while this node campaigns.
     leader: Option<Ballot>,
     /// The leader whose lease may depend on this node, and until when.
     bound: Option<LeaderStickiness>,
@@ -704,9 +711,42 @@ impl Machine for Log {
             self.entries.last().ballot <= self.promised,
             "an entry has a ballot above the promised one"
         );
-        if let ElectionRole::Leading(leading) = &self.role {
-            assert!(leading.ballot == self.promised, "the leader's ballot is not the promised one");
-        }
+
+        let base = self.entries.base();
+        quorate_machine::invariant!(
+            self.snapshot.as_ref().map_or(Position::ZERO, |snapshot| snapshot.at) == base,
+            "the entries do not begin where the snapshot ends"
+        );
+        quorate_machine::invariant!(
+            base.index <= self.commit,
+            "the snapshot covers uncommitted entries"
+        );
+        quorate_machine::invariant!(
+            !self.started || self.emitted == self.commit,
+            "a committed entry was not emitted"
+        );
+        quorate_machine::invariant!(
+            self.leader <= Some(self.promised),
+            "the leader's ballot was never promised"
+        );
         self.entries.check();
+
+        let is_campaigning =
+            matches!(self.role, ElectionRole::Asking(_) | ElectionRole::Preparing(_));
+        quorate_machine::invariant!(
+            !is_campaigning || self.leader.is_none(),
+            "a candidate has a leader"
+        );
+        match &self.role {
+            ElectionRole::Following | ElectionRole::Asking(_) => {}
+            ElectionRole::Preparing(preparing) => preparing.check(self.promised),
+            ElectionRole::Leading(leading) => {
+                assert!(
+                    leading.ballot == self.promised,
+                    "the leader's ballot is not the promised one"
+                );
+                leading.check(self.commit, self.entries.last_index());
+            }
+        }
     }
 }

@@ -29,10 +29,15 @@ pub(super) struct Requests {
     /// for current requests.
     life: u64,
     serial: u64,
+    /// Invariant: `waiting.len() <= MAX_PENDING`.
     waiting: SortedMap<u64, PendingRequest>,
     /// The next timer of each request, with its serial number.
+    ///
+    /// Invariant: every request has one, so that it is answered by its deadline.
     timers: SortedSet<(Time, u64)>,
     /// Requests that have not been routed to a leader.
+    ///
+    /// Invariant: a request in `idle` or `paused` is waiting, and is submitted to nobody.
     idle: SortedSet<u64>,
     /// Requests to retry after a delay or a leader change.
     paused: SortedSet<u64>,

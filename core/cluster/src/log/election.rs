@@ -33,17 +33,34 @@ pub(super) struct PreVote {
 /// State of a candidate in the prepare phase.
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Preparing {
+    /// Invariant: this node has promised it, and no higher one.
     ballot: Ballot,
     promises: SortedMap<NodeId, Promise>,
     /// The voters that abstain, because they know that they have lost entries.
     abstaining: BTreeSet<NodeId>,
     /// The voter whose log is being adopted, chosen once a quorum has promised. `merged` is the
     /// index up to which that log has been copied.
+    ///
+    /// Invariant: `best` is in `promises`.
     best: Option<NodeId>,
     merged: Option<u64>,
     /// The ballot of the leader that transferred leadership to this candidate.
     released: Option<Ballot>,
     pub(super) until: Time,
+}
+
+impl Preparing {
+    /// Asserts the invariants of the fields.
+    pub(super) fn check(&self, promised: Ballot) {
+        quorate_machine::invariant!(
+            self.ballot == promised,
+            "the candidate's ballot is not the promised one"
+        );
+        quorate_machine::invariant!(
+            self.best.is_none_or(|best| self.promises.contains_key(&best)),
+            "the candidate adopts the log of a voter that has not promised"
+        );
+    }
 }
 
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]

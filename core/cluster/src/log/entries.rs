@@ -26,16 +26,22 @@ quorate_machine::limit!(MIN_PAGE_ENTRIES: usize, 1..=8);
 pub(super) struct Entries {
     /// The position of the snapshot.
     base: Position,
-    /// The position of the last entry, or `base` if there are no entries.
+    /// Invariant: this is the position of the last entry, or `base` if there are no entries.
     last: Position,
     /// The entries in order, in non-empty pages.
+    ///
+    /// Invariant: they follow `base` without a gap, and their ballots never decrease.
     pages: VecDeque<StoredPage>,
     /// Memberships with the index at which each took effect: first that of the snapshot, then every
     /// change in the entries.
+    ///
+    /// Invariant: the first index is that of `base`, and none is beyond `last`.
     members: Vec<(u64, Members)>,
     /// Incremented whenever the latest membership may have changed. Starts at 1.
     version: u64,
     /// Upper bound on the index of the last entry without a payload.
+    ///
+    /// Invariant: `blank <= last.index`.
     blank: Option<u64>,
 }
 
@@ -327,8 +333,25 @@ impl Entries {
         (self.last.index - self.base.index) as usize
     }
 
-    /// Asserts that ballots never decrease and that pages are contiguous.
+    /// Asserts the invariants of the fields.
     pub(super) fn check(&self) {
+        quorate_machine::invariant!(
+            self.pages.front().is_none_or(|stored| stored.first - 1 == self.base.index),
+            "the first entry does not follow the snapshot"
+        );
+        quorate_machine::invariant!(
+            self.pages.back().map_or(self.base, StoredPage::last) == self.last,
+            "the last position is not that of the last entry"
+        );
+        quorate_machine::invariant!(
+            self.members[0].0 == self.base.index && self.members_since() <= self.last.index,
+            "a membership took effect outside the log"
+        );
+        quorate_machine::invariant!(
+            self.blank <= Some(self.last.index),
+            "a blank entry is beyond the log's end"
+        );
+
         // Only the last page is checked, because earlier pages were checked when they were last.
         let sound = |stored: &StoredPage, before: Option<&StoredPage>| {
             let follows = before.is_none_or(|before| {

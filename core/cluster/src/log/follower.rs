@@ -17,6 +17,8 @@ pub(super) struct Follower {
     /// The index up to which the follower's durable log matches the leader's.
     pub(super) matched: u64,
     /// The index of the next entry to send.
+    ///
+    /// Invariant: `matched < next <= last + 1`, where `last` is the leader's last index.
     pub(super) next: u64,
     /// The index from which to resend after a loss. It is never lower than the follower has
     /// requested, because otherwise a returning node would be sent the whole log.

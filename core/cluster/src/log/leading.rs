@@ -46,8 +46,12 @@ pub(super) struct LeaderState {
     pub(super) ballot: Ballot,
     /// Index of this leader's first entry. Entries from it on may be committed by counting
     /// replicas.
+    ///
+    /// Invariant: the log reaches it.
     first: u64,
-    /// All members except the leader, sorted by node id.
+    /// All other members.
+    ///
+    /// Invariant: they are sorted by node id and exclude the leader, which would count twice.
     pub(super) followers: Vec<Follower>,
     /// The quorum size. `votes` is whether the leader is itself a voter.
     quorum: usize,
@@ -69,7 +73,10 @@ pub(super) struct LeaderState {
     /// When the leader's lease expires unless a quorum renews it.
     pub(super) lease_until: Time,
     /// Whether [`Event::LeaderState`] has been emitted to the parent.
+    ///
+    /// Invariant: if so, the entry at `first` is committed.
     pub(super) announced: bool,
+    /// Invariant: `reads.len() <= MAX_READS`.
     pub(super) reads: VecDeque<PendingRead>,
     /// When the last round of heartbeats was sent.
     round: Time,
@@ -113,6 +120,38 @@ impl LeaderState {
             round: Time::ZERO,
             bound_at: None,
             handing_over: None,
+        }
+    }
+
+    /// Asserts the invariants of the fields, given the log's commit index and last index.
+    pub(super) fn check(&self, commit: u64, last: u64) {
+        quorate_machine::invariant!(self.first <= last, "the leader has lost its first entry");
+        quorate_machine::invariant!(
+            !self.announced || self.first <= commit,
+            "the leader acts before it has committed an entry of its own"
+        );
+        quorate_machine::invariant!(
+            self.reads.len() <= MAX_READS::get(),
+            "too many reads are waiting"
+        );
+
+        quorate_machine::invariant!(
+            self.followers.is_sorted_by_key(|follower| follower.id),
+            "the followers are not sorted"
+        );
+        for follower in &self.followers {
+            quorate_machine::invariant!(
+                follower.id != self.ballot.node,
+                "the leader follows itself"
+            );
+            quorate_machine::invariant!(
+                follower.matched < follower.next,
+                "an acknowledged entry is sent next"
+            );
+            quorate_machine::invariant!(
+                follower.next - 1 <= last,
+                "a follower is ahead of the leader's log"
+            );
         }
     }
 
