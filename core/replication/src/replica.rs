@@ -51,16 +51,24 @@ pub struct Replication {
     pub(crate) state: ReplicaState,
     /// Whether the replica's data is or may be lost. It does not count until it has the entire
     /// state of another replica.
+    ///
+    /// Invariant: the primary is not lost.
     pub(crate) lost: bool,
     /// Whether the replica, if it is lost, has a file that is known to be damaged.
     pub(crate) has_damaged_file: bool,
     /// The number of records since the last snapshot, including those from before a restart.
     pub(crate) records: u32,
+    /// Invariant: it ends with the last change of the history.
     pub(crate) window: Window,
     pub(crate) registered: Registered,
+    /// Invariant: a node takes over, and writes, only under the token `state.promised`.
     pub(crate) role: Role,
+    /// Invariant: `peers.len() <= MAX_PEERS`.
     pub(crate) peers: SortedMap<NodeId, Peer>,
     /// The page fetch in progress: its request ID and the source peer.
+    ///
+    /// Invariant: the ID is `last_fetch_id`. The primary has no fetch, whose result would overwrite
+    /// its program's commits.
     pub(crate) fetching: Option<(u64, NodeId)>,
     pub(crate) last_fetch_id: u64,
     /// When this replica last received a request from a primary.
@@ -508,6 +516,53 @@ impl Machine for Replication {
             assert_eq!(*token, self.state.promised, "the node leads under a token that it rejects");
         }
         self.check_takeover();
+
+        quorate_machine::invariant!(
+            self.window.last() == self.stand(),
+            "the window and the history end differently"
+        );
+        quorate_machine::invariant!(
+            self.awaited_fetch().is_none_or(|ticket| ticket == self.last_fetch_id),
+            "an earlier fetch is still awaited"
+        );
+
+        for peer in self.peers.values() {
+            quorate_machine::invariant!(
+                peer.acked <= Some(peer.sent),
+                "an acknowledged change counts as unsent"
+            );
+            quorate_machine::invariant!(
+                !peer.is_awaited || peer.trails_since.is_some(),
+                "commits wait for a replica that does not keep up"
+            );
+        }
+
+        match &self.role {
+            Role::Copy => {}
+            Role::Leading(takeover) => {
+                quorate_machine::invariant!(
+                    takeover.fetch_target.is_some() == self.fetching.is_some(),
+                    "a takeover's fetch and its target disagree"
+                );
+                quorate_machine::invariant!(
+                    takeover.fetch_target.is_none() || takeover.member_positions.is_some(),
+                    "a takeover fetches before its token is in the registry"
+                );
+            }
+            Role::Primary(primary) => {
+                quorate_machine::invariant!(!self.lost, "a lost replica is the primary");
+                quorate_machine::invariant!(
+                    self.fetching.is_none(),
+                    "the primary fetches another replica's state"
+                );
+
+                let is_waiting = primary.durable < self.stand().position.txid;
+                quorate_machine::invariant!(
+                    is_waiting || primary.commit_deadline.is_none() && !primary.short,
+                    "commits count as blocked although none is waiting"
+                );
+            }
+        }
     }
 }
 

@@ -30,8 +30,12 @@ pub(crate) struct Takeover {
     /// changes that the others are missing.
     pub(crate) silent: Option<NodeId>,
     /// The change that is being fetched from a member.
+    ///
+    /// Invariant: it is set exactly during a fetch, and only once `member_positions` is.
     pub(crate) fetch_target: Option<ChangeId>,
     /// When to retry the registry write, or to stop waiting for the members' answers.
+    ///
+    /// Invariant: a takeover waits for answers only while a member has not answered.
     pub(crate) until: Option<Time>,
 }
 
@@ -54,6 +58,8 @@ pub(crate) struct Peer {
     /// diverged.
     pub(crate) acked: Option<u64>,
     /// The last change sent to the replica.
+    ///
+    /// Invariant: `acked <= sent`.
     pub(crate) sent: u64,
     pub(crate) flow: Flow,
     /// The change whose round trip is being measured, and when it was sent.
@@ -63,6 +69,8 @@ pub(crate) struct Peer {
     /// Since when a replica outside the in-sync set has kept up, although always a round trip behind.
     pub(crate) trails_since: Option<Time>,
     /// Whether commits wait for such a replica, so that it can catch up and join.
+    ///
+    /// Invariant: if so, `trails_since` is set.
     pub(crate) is_awaited: bool,
     /// When to follow up on an unanswered message.
     pub(crate) retransmit_at: Option<Time>,
@@ -86,7 +94,12 @@ pub(crate) struct Primary {
     /// The last change that may be acknowledged to the program.
     pub(crate) durable: u64,
     /// When the oldest pending commit times out.
+    ///
+    /// Invariant: it is set only while a change after `durable` exists.
     pub(crate) commit_deadline: Option<Time>,
+    /// Whether a commit waits because the in-sync set is too small.
+    ///
+    /// Invariant: if so, a change after `durable` exists.
     pub(crate) short: bool,
     /// The value of `durable` when commits were last reported as blocked by members that cannot be
     /// removed.

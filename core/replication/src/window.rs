@@ -23,9 +23,13 @@ quorate_machine::limit!(pub CHANGE_BYTES: usize, 64..=4_096);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Window {
     before: ChangeId,
+    /// Invariant: `changes.len() <= WINDOW_CHANGES`.
     changes: VecDeque<Change>,
     /// For each change, the total size of the changes up to it since the window began.
+    ///
+    /// Invariant: `ends.len() == changes.len()`.
     ends: VecDeque<u64>,
+    /// Invariant: `bytes <= WINDOW_BYTES`.
     bytes: usize,
 }
 
@@ -50,6 +54,11 @@ impl Window {
             self.bytes -= oldest.body.len();
             self.before = oldest.stand;
         }
+    }
+
+    /// Returns the latest change, even if it was not retained.
+    pub(crate) fn last(&self) -> ChangeId {
+        self.changes.back().map_or(self.before, |change| change.stand)
     }
 
     /// Returns the token and position of change `txid`, or `None` if it is outside the window.
@@ -86,6 +95,10 @@ impl Window {
 
     pub(crate) fn check(&self) {
         assert!(self.bytes <= WINDOW_BYTES::get() && self.changes.len() <= WINDOW_CHANGES::get());
+        quorate_machine::invariant!(
+            self.ends.len() == self.changes.len(),
+            "the sizes do not match the changes"
+        );
     }
 }
 
