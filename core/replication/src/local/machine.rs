@@ -18,6 +18,8 @@ pub struct ReplicaMachine {
     /// Whether [`ReplicaCommand::Freeze`] has arrived.
     is_frozen: bool,
     /// Whether the replica was given up with [`ReplicaCommand::Lose`], and must be reopened.
+    ///
+    /// Invariant: if so, `attached` is set, so that no change is accepted.
     is_resetting: bool,
     /// Whether [`ReplicaCommand::Close`] has arrived.
     is_closing: bool,
@@ -218,6 +220,10 @@ impl Machine for ReplicaMachine {
 
     fn check(&self) {
         self.copy.check();
+        quorate_machine::invariant!(
+            !self.is_resetting || self.attached,
+            "a replica that was given up accepts changes"
+        );
     }
 }
 
