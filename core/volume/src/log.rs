@@ -91,6 +91,7 @@ impl Log {
         self.chain = link(self.chain, generation, body);
         header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
         header[4..].copy_from_slice(&self.chain.to_le_bytes());
+
         disk.write(file_of(generation), offset, &bytes)?;
         self.end.1 += bytes.len() as u64;
         self.last = self.end;
@@ -115,8 +116,10 @@ impl Log {
         if sync.entries <= self.synced {
             return Ok(());
         }
+
         self.synced = sync.entries;
         self.durable = sync.end;
+
         // The file of an older generation has been reused.
         if sync.end.0 + 1 < self.end.0 {
             return Ok(());
@@ -171,12 +174,14 @@ pub(crate) fn replay(disk: &mut dyn Disk, first: u64, mut chain: u32) -> Result<
     let mut replay = Replay { entries: Vec::new(), damaged: None, next_generation: first + 2 };
     let mut end = (first, START);
     let mut seals = Vec::new();
+
     for generation in [first, first + 1] {
         let file = file_of(generation);
         sync_for_replay(disk, file)?;
         let mut bytes = vec![0; disk.size(file)?.min(MAX_LOG_BYTES) as usize];
         disk.read(file, 0, &mut bytes)?;
         seals.push((file, read_seal(&bytes)));
+
         let mut rest = bytes.get(START as usize..).unwrap_or_default();
         while let Some((entry, sum, later)) = next_entry(rest, chain, generation) {
             replay.entries.push(entry);
@@ -185,6 +190,8 @@ pub(crate) fn replay(disk: &mut dyn Disk, first: u64, mut chain: u32) -> Result<
             end = (generation, (bytes.len() - rest.len()) as u64);
         }
     }
+
+    // A seal beyond the last intact entry shows that durable entries are missing.
     for (file, seal) in seals {
         let is_damaged = seal.is_none_or(|seal| seal > end);
         bug!(damaged_log_passes_for_torn => let is_damaged = false);

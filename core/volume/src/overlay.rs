@@ -71,6 +71,7 @@ impl Overlay {
                 self.active.add_leaf(number, leaf);
             }
         }
+
         let previous = self.active.put(number, block, sum, data);
         self.totals.set(number, self.totals.get(number).wrapping_sub(previous).wrapping_add(sum));
         Ok(())

@@ -57,6 +57,7 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
     disk.sync(File::Checkpoint)?;
     let found = Checkpoint::read(disk)?;
     let mut damaged = (found.is_none() && disk.size(File::Image)? > 0).then_some(File::Checkpoint);
+
     let mut entries = vec![];
     // A random start keeps a program from forging entries in the data that an earlier generation leaves.
     let mut generation = 1 + (cx.entropy >> 2);
@@ -66,6 +67,8 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
         generation = replay.next_generation;
         damaged = replay.damaged;
     }
+
+    // Decide from the records whether the contents still count.
     let before = found.unwrap_or_default();
     let mut machine = restore(options.config, &before.replica, &entries);
     let mut is_lost = machine.replication().is_lost() || damaged.is_some();
@@ -85,6 +88,7 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
     let is_adopted = entries.iter().any(|entry| entry.adopts_image);
     let is_interrupted = before.is_replacing && !is_adopted;
     bug!(adopted_image_is_rolled_back => let is_interrupted = before.is_replacing);
+
     if is_interrupted {
         match store.undo_replacement(disk) {
             // The checksums below show what that has done to the image.
@@ -92,8 +96,11 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
             undone => undone?,
         }
     }
+
     let batch = redo(disk, &entries)?;
     store.apply(disk, &batch)?;
+
+    // Verify the result against the root that the records promise.
     let expected = match machine.replication().is_lost() {
         true => before.root,
         false => replica.history.stand().position.checksum,
@@ -109,6 +116,8 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
         replica.history = History::default();
     }
     machine = restore(options.config, &replica, &[]);
+
+    // The new checkpoint is durable before the old log is given up.
     let root = store.totals.root();
     store.commit(disk, Checkpoint { generation, replica, root, ..Checkpoint::default() })?;
     let log = Log::create(disk, generation)?;
@@ -129,6 +138,7 @@ fn redo(disk: &mut dyn Disk, entries: &[Entry]) -> Result<Batch, Error> {
     for entry in entries {
         let Record::Change(change) = &entry.record else { continue };
         let Some(patch) = Patch::decode(change.body.clone()) else { continue };
+
         for (block, sum, data) in patch.blocks() {
             let number = leaf_of(block);
             if let Slot::Vacant(slot) = batch.leaves.entry(number) {
@@ -160,6 +170,7 @@ fn repair_tree(
             return Ok(Some(File::Index));
         }
     }
+
     *totals = Totals::from_image(disk)?;
     Ok(Some(if totals.root() == expected { File::Checksums } else { File::Image }))
 }

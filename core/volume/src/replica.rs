@@ -267,6 +267,7 @@ impl Replica {
             self.step(io, Input::Command(ReplicaCommand::Freeze))?;
             self.settle(io)?;
         }
+
         // A partial image stays as it is. The next recovery rolls it back.
         let is_last = self.closing == Closing::Started || self.replacing.is_partial;
         Ok(is_last && self.overlay.frozen.is_none())
@@ -289,6 +290,7 @@ impl Replica {
     fn step(&mut self, io: &mut Io<'_>, input: Input<ReplicaMachine>) -> Result<(), Error> {
         let mut effects = Vec::<Effect<ReplicaMachine>>::new();
         quorate_machine::step(&mut self.machine, io.cx, input, false, &mut effects);
+
         for effect in effects {
             let (held, waits) = match effect {
                 Effect::Persist(record) => {
@@ -305,6 +307,7 @@ impl Replica {
                 Effect::Emit { event, waits } => (Held::Event(event), waits),
                 other => unreachable!("a replica has no effect like {other:?}"),
             };
+
             match waits {
                 true => self.held.push_back((self.log.appended, held)),
                 false => self.release(io, held),
@@ -315,6 +318,7 @@ impl Replica {
 
     fn persist(&mut self, io: &mut Io<'_>, record: Record) -> Result<(), Error> {
         let adopts_image = self.adopt(&record);
+
         if let Record::Change(change) = &record
             && !change.body.is_empty()
         {
@@ -322,12 +326,15 @@ impl Replica {
             if let Some(patch) = Patch::decode(change.body.clone()) {
                 self.overlay.apply(io.disk, &patch)?;
             }
+
+            // The loss is made durable, so that the replica does not count after it is reopened.
             if self.overlay.totals.root() != change.stand.position.checksum {
                 self.log.append(io.disk, &Entry { record: Record::Lost, adopts_image: false })?;
                 self.log.begin_sync().run(io.disk)?;
                 return Err(Error::Diverged);
             }
         }
+
         self.log.append(io.disk, &Entry { record, adopts_image })
     }
 
@@ -350,6 +357,7 @@ impl Replica {
             self.start_jobs(io);
         }
         self.verify_suspects(io)?;
+
         // A replica whose disk falls behind delays its acknowledgements, which slows the primary down.
         let is_behind = self.is_full() && self.overlay.frozen.is_some();
         let synced = self.log.synced;
@@ -368,6 +376,7 @@ impl Replica {
         let is_wanted = !self.snapshots.is_empty() || self.replacing.is_queued();
         let is_dirty = self.log.bytes() > 0 || !self.overlay.active.leaves.is_empty();
         let is_due = is_closing || self.is_full() || is_wanted && is_dirty;
+
         if is_due && !self.replacing.is_partial {
             let copy = self.machine.replication();
             let replica =
@@ -387,6 +396,7 @@ impl Replica {
                 self.closing = Closing::Started;
             }
         }
+
         // The image may already be the replacement's, which the replica is about to adopt. A view
         // still shows the earlier state, and this history describes that.
         for mut snapshot in core::mem::take(&mut self.snapshots) {
@@ -395,6 +405,7 @@ impl Replica {
             }
             io.start(Work::Snapshot(snapshot, io.cx.wall.0));
         }
+
         if self.closing == Closing::No {
             self.start_replacing(io);
         }

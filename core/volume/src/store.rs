@@ -110,6 +110,7 @@ impl Store {
             }
             Work::Disconnected(peer) => self.end_sending(peer),
         }
+
         Ok(reports.into_iter().map(Done).collect())
     }
 
@@ -142,6 +143,7 @@ impl Store {
             if dirty.blocks.keys().all(|block| writer.has(*block)) {
                 continue;
             }
+
             // An interrupted checkpoint may have torn the leaf, but only at blocks that it had saved.
             let found = Leaf::find(disk, *number, self.totals.get(*number))?;
             let old = found.map_or_else(|| Leaf::read(disk, *number), |(leaf, _)| Ok(leaf))?;
@@ -151,10 +153,12 @@ impl Store {
             if blocks.is_empty() {
                 continue;
             }
+
             let patch = read_patch(disk, &old, &blocks, |block| (File::Image, offset_of(block)))?;
             let offset = writer.append(disk, &patch)?;
             self.views.values_mut().for_each(|view| view.add(*number, writer.point, offset));
         }
+
         writer.commit(disk, self.points.get_mut(&writer.point).expect("the writer has a point"))
     }
 
@@ -170,6 +174,7 @@ impl Store {
     ) -> Result<(), Error> {
         leaf.write(disk, number)?;
         self.totals.set(number, leaf.sums.total());
+
         // The kernel mounts no image that is shorter than its file system.
         let superblock = leaf.blocks.get(&0).and_then(|block| ext4::Superblock::read(block));
         match superblock {
@@ -215,6 +220,7 @@ fn read_patch(
 ) -> Result<Patch, Error> {
     let stored = blocks.iter().filter(|block| sums.get(**block) != 0);
     let places: Vec<(File, u64)> = stored.map(|block| locate(*block)).collect();
+
     let mut data = vec![0; places.len() * BLOCK_BYTES];
     let mut start = 0;
     for run in places.chunk_by(|left, right| (left.0, left.1 + BLOCK_BYTES as u64) == *right) {
@@ -222,6 +228,7 @@ fn read_patch(
         disk.read(run[0].0, run[0].1, &mut data[start..end])?;
         start = end;
     }
+
     let mut pieces = data.chunks(BLOCK_BYTES);
     Ok(Patch::new(blocks.iter().map(move |block| match sums.get(*block) {
         0 => (*block, 0, &[][..]),

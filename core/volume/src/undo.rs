@@ -145,6 +145,7 @@ impl Writer {
         disk.write(file, offset, &crc32fast::hash(patch.head()).to_le_bytes())?;
         disk.write(file, offset + CHECKSUM_BYTES as u64, patch.bytes())?;
         self.end += (CHECKSUM_BYTES + patch.bytes().len()) as u64;
+
         for (block, _) in patch::entries(patch.head()) {
             assert!(!self.has(block), "an undo file has a block at most once");
             self.note(block);

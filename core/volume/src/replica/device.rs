@@ -76,6 +76,7 @@ impl Replica {
         if !is_ready || !self.replacing.is_idle() {
             return None;
         }
+
         self.detach();
         self.device.sessions += 1;
         self.device.session = Some(Session { token, serial: self.device.sessions });
@@ -108,10 +109,12 @@ impl Replica {
             Ok(blocks) => blocks,
             Err(outcome) => return Ok(outcome),
         };
+
         let skipped = (offset % BLOCK) as usize;
         if skipped == 0 && buffer.len().is_multiple_of(BLOCK_BYTES) {
             return self.read_blocks(io, blocks, buffer);
         }
+
         let mut whole = vec![0; blocks.len() * BLOCK_BYTES];
         let outcome = self.read_blocks(io, blocks, &mut whole)?;
         buffer.copy_from_slice(&whole[skipped..skipped + buffer.len()]);
@@ -131,6 +134,8 @@ impl Replica {
             Ok(blocks) => blocks,
             Err(outcome) => return Ok(outcome),
         };
+
+        // A checksum covers a whole block, so a partial write needs the rest of it.
         let skipped = (offset % BLOCK) as usize;
         let whole = if skipped == 0 && data.len().is_multiple_of(BLOCK_BYTES) {
             Bytes::copy_from_slice(data)
@@ -142,6 +147,7 @@ impl Replica {
             }
             Bytes::from(whole)
         };
+
         for (block, data) in blocks.zip(whole.chunks(BLOCK_BYTES)) {
             let sum = checksum(block, data);
             self.stage(block, sum, if sum == 0 { Bytes::new() } else { whole.slice_ref(data) });
@@ -159,8 +165,11 @@ impl Replica {
         if let Err(outcome) = self.admit(session, range.start, range.end - range.start) {
             return Ok(outcome);
         }
+
         while !range.is_empty() {
             let whole_end = range.end / BLOCK * BLOCK;
+
+            // A part of a block cannot be freed, and is overwritten with zeros.
             if !range.start.is_multiple_of(BLOCK) || whole_end <= range.start {
                 let end = range.end.min((range.start / BLOCK + 1) * BLOCK);
                 match self.write(
@@ -174,9 +183,11 @@ impl Replica {
                 }
                 continue;
             }
+
             if self.is_congested() {
                 return Ok(Outcome::Wait);
             }
+
             let end = whole_end.min((range.start / LEAF_SPAN + 1) * LEAF_SPAN);
             self.discard_blocks(io, (range.start / BLOCK) as u32..(end / BLOCK) as u32)?;
             range.start = end;
@@ -189,6 +200,7 @@ impl Replica {
         if !self.is_attached(session) {
             return Ok(None);
         }
+
         self.commit_piece(io)?;
         self.device.flushed = self.log.appended;
         Ok(Some(Flush { session, txid: self.position().txid, entries: self.log.appended }))
@@ -235,6 +247,7 @@ impl Replica {
         if !is_staged && self.overlay.totals.get(number) == 0 {
             return Ok(());
         }
+
         let leaf = self.overlay.leaf(io.disk, number)?.into_owned();
         for block in blocks {
             if leaf.get(block) != 0 {
@@ -244,6 +257,7 @@ impl Replica {
                 self.device.piece.remove(&block);
             }
         }
+
         self.send_ahead(io)
     }
 
@@ -260,6 +274,8 @@ impl Replica {
         if piece.is_empty() {
             return Ok(());
         }
+
+        // The change states its root before it is applied, and every replica verifies that.
         let blocks: Vec<(u32, u64, &[u8])> =
             piece.iter().map(|(block, (sum, data))| (*block, *sum, &data[..])).collect();
         let mut root = self.overlay.totals.root();
@@ -269,6 +285,7 @@ impl Replica {
                 root = root.wrapping_sub(leaf.get(*block)).wrapping_add(*sum);
             }
         }
+
         let body = Patch::new(blocks.into_iter()).bytes().clone();
         let position = Position { txid: self.position().txid + 1, checksum: root };
         self.device.unreplicated.push_back((position.txid, body.len()));
@@ -284,6 +301,8 @@ impl Replica {
         buffer: &mut [u8],
     ) -> Result<Outcome, Error> {
         let place = |block: u32| (block - blocks.start) as usize * BLOCK_BYTES;
+
+        // Copy what is in memory, and list what only the image has.
         let mut stored = Vec::new();
         let all: Vec<u32> = blocks.clone().collect();
         for run in all.chunk_by(|left, right| leaf_of(*left) == leaf_of(*right)) {
@@ -298,11 +317,14 @@ impl Replica {
                 }
             }
         }
+
+        // Read each run of adjacent blocks with one call.
         let mut outcome = Outcome::Done;
         for run in stored.chunk_by(|left, right| left.0 + 1 == right.0) {
             let first = run[0].0;
             let target = &mut buffer[place(first)..place(first + run.len() as u32)];
             io.disk.read(File::Image, offset_of(first), target)?;
+
             for ((block, sum), data) in run.iter().zip(target.chunks(BLOCK_BYTES)) {
                 bug!(reads_are_not_verified => continue);
                 if checksum(*block, data) != *sum {

@@ -90,6 +90,7 @@ impl Replica {
         {
             return Ok(Outcome::Wait);
         }
+
         let mut buffer = vec![0; blocks.len() * BLOCK_BYTES];
         let _ = self.read_blocks(io, blocks, &mut buffer)?;
         self.settle(io).map(|()| Outcome::Done)
@@ -114,6 +115,7 @@ impl Replica {
                 .peers()
                 .for_each(|peer| io.send(*peer, Message::Want(block, sum)));
         }
+
         let copy = self.machine.replication();
         let has_members =
             copy.registered().in_sync.as_ref().is_some_and(|set| set.members.len() > 1);
@@ -128,6 +130,7 @@ impl Replica {
         if self.repairs.retry_at.take_if(|at| *at <= io.cx.now).is_none() {
             return Ok(());
         }
+
         for (block, (sum, _)) in self.repairs.wanted.clone() {
             if self.replacing.is_partial || self.still_wants(io, block, sum)? {
                 self.repairs.retry_at = Some(io.cx.now.after_ms(RETRY_MS));
@@ -166,6 +169,7 @@ impl Replica {
         if offset_of(block) >= MAX_VOLUME_BYTES {
             return Ok(());
         }
+
         let has_sum = |data: &Bytes| data.len() == BLOCK_BYTES && checksum(block, data) == sum;
         let mut data = self.overlay.block(block).cloned().filter(has_sum);
         if data.is_none() {
@@ -173,6 +177,7 @@ impl Replica {
             io.disk.read(File::Image, offset_of(block), &mut stored)?;
             data = Some(Bytes::from(stored)).filter(has_sum);
         }
+
         data.into_iter().for_each(|data| io.send(from, Message::Have(block, data)));
         Ok(())
     }
@@ -187,6 +192,8 @@ impl Replica {
         if !self.replacing.is_idle() || data.len() != BLOCK_BYTES || checksum(block, &data) != sum {
             return Ok(());
         }
+
+        // The block may have been overwritten since it was requested.
         let is_wanted = self.still_wants(io, block, sum)?;
         bug!(late_repair_overwrites_a_write => let is_wanted = true);
         if is_wanted {

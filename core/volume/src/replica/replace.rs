@@ -158,6 +158,7 @@ impl Replica {
         let is_loading =
             matches!(self.replacing.current, Some(Replacement { goal: Goal::Load(..), .. }));
         let stand = self.machine.replication().stand();
+
         match message {
             Message::Append { token, .. } | Message::Fetch { token } if is_loading => {
                 Message::Seal { token }
@@ -175,6 +176,7 @@ impl Replica {
         let is_primary = self.machine.replication().writes_under().is_some();
         let patience_ms = self.replacing.patience_ms();
         let replacing = &mut self.replacing;
+
         match &mut replacing.current {
             _ if replacing.is_rolling_back => {}
             Some(Replacement { goal, id: id @ None, deadline }) => {
@@ -216,6 +218,7 @@ impl Replica {
         let deadline = io.cx.now.after_ms(self.replacing.patience_ms());
         let is_awaited = |it: &&mut Replacement| it.id == Some(id) && it.goal.peer() == Some(from);
         let Some(current) = self.replacing.current.as_mut().filter(is_awaited) else { return };
+
         current.deadline = Some(deadline);
         if let Response::Blocks(_, patch) = &response {
             self.replacing.received_bytes += patch.len() as u64;
@@ -241,6 +244,7 @@ impl Replica {
             return Ok(());
         };
         io.start(Work::Abandon);
+
         let Goal::Fetch(ticket, _) = failed.goal else {
             io.outputs.push(Output::Loaded(Err(Error::Interrupted)));
             return Ok(());
@@ -261,6 +265,7 @@ impl Replica {
         let Some(current) = self.replacing.current.take_if(|current| current.id == Some(id)) else {
             return Ok(());
         };
+
         match (current.goal, result) {
             (Goal::Fetch(ticket, _), Ok((totals, Some(history)))) => {
                 self.replacing.timeouts = 0;
@@ -282,6 +287,8 @@ impl Replica {
             }
             (Goal::Load(..), Err(error)) => io.outputs.push(Output::Loaded(Err(error))),
         }
+
+        // An image that the state machine has not adopted by now stays partial.
         self.replacing.offered = None;
         Ok(())
     }
@@ -296,6 +303,7 @@ impl Replica {
         let copy = self.machine.replication();
         let position = Position { txid, checksum: totals.root() };
         self.replacing.offered = Some(totals);
+
         match install {
             Install::AsPrimary(token) if copy.writes_under() == Some(token) => {
                 // The other replicas fetch a change without a body, which they do atomically too.
@@ -306,11 +314,13 @@ impl Replica {
                 let mut history = History::default();
                 history.push(stand);
                 let change = Change { stand, body: Bytes::new() };
+
                 let promised = Record::Promised(token.max(copy.promised()));
                 for record in [promised, Record::Replaced { change, history, aside: false }] {
                     self.machine.restore(record.clone());
                     self.persist(io, record)?;
                 }
+
                 // This makes the state machine report its new status.
                 self.submit(io, Command::Resign)?;
             }
@@ -319,6 +329,7 @@ impl Replica {
                 return Ok(());
             }
         }
+
         self.held.push_back((self.log.appended, Held::Loaded));
         Ok(())
     }
@@ -328,6 +339,7 @@ impl Replica {
         let (Record::Replaced { change, .. } | Record::Change(change)) = record else {
             return false;
         };
+
         // A takeover that rejects the image may go on to record a change without a body.
         let is_its_root = |totals: &mut Totals| totals.root() == change.stand.position.checksum;
         let Some(totals) = self.replacing.offered.take_if(is_its_root) else {
@@ -337,6 +349,7 @@ impl Replica {
             );
             return false;
         };
+
         self.make_whole(totals);
         true
     }

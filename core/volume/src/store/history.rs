@@ -53,6 +53,7 @@ impl Store {
                 None => disk.remove(File::Undo(point))?,
             }
         }
+
         let Some((point, header)) = self.points.last_key_value() else { return Ok(()) };
         // After a crash of the process, the header may only be in the page cache.
         disk.sync(File::Undo(*point))?;
@@ -107,6 +108,7 @@ impl Store {
         retention: &Retention,
     ) -> Result<bool, Error> {
         self.expire_transfers(now);
+
         let in_use = self.oldest_in_use();
         let points: Vec<Point> = self.points().collect();
         let merged = match retention.surplus(&points, self.history_bytes()) {
@@ -122,6 +124,8 @@ impl Store {
             }
             _ => return Ok(false),
         };
+
+        // A merge that cannot finish costs the older history, and leaves the replica usable.
         match merged {
             Err(Error::Damaged(File::Undo(point)) | Error::Full(File::Undo(point))) => {
                 self.merge = None;
@@ -135,9 +139,11 @@ impl Store {
         let merge = self.merge.as_mut().expect("a merge is in progress");
         let end = self.points[&merge.from].end;
         let pause = end.min(merge.offset + STEP_BYTES::get());
+
         while merge.offset < pause {
             let head = Head::read(disk, merge.from, merge.offset)?;
             merge.offset = head.end();
+
             let is_needed = |block: u32| {
                 bug!(merge_keeps_later_blocks => return true);
                 !merge.into.has(block)
@@ -150,6 +156,8 @@ impl Store {
                 merge.into.append(disk, &Patch::new(blocks))?;
             }
         }
+
+        // The copies are durable before the file that they came from is removed.
         merge.into.commit(disk, self.points.get_mut(&merge.into.point).expect("it has a point"))?;
         if let Some(Merge { from, .. }) = self.merge.take_if(|merge| merge.offset >= end) {
             self.points.remove(&from);
@@ -172,6 +180,7 @@ impl Store {
         let Some((&point, &header)) = self.points.range(from..).next() else {
             return Ok((0, None));
         };
+
         let start = if point == from { offset.max(START) } else { START };
         match verify(disk, point, &header, start) {
             Ok(end) if end < header.end => Ok((end - start, Some((point, end)))),

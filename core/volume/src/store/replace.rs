@@ -27,6 +27,8 @@ impl Store {
         if self.checkpoint.is_replacing {
             return Ok(());
         }
+
+        // Recovery needs the point and the flag to be durable before the image changes.
         self.mark(disk, now_ms)?;
         self.checkpoint.is_replacing = true;
         bug!(replacement_is_not_recorded => return Ok(()));
@@ -46,6 +48,7 @@ impl Store {
         if batch.weight < BATCH_BYTES::get() {
             return Ok(());
         }
+
         self.apply(disk, &core::mem::take(batch))?;
         // One fsync at the end could keep the disk from the other replicas on it for minutes.
         sync_image(disk)
@@ -70,6 +73,7 @@ impl Store {
             return Ok(Report::Replaced(id, Err(error)));
         }
         collected?;
+
         self.apply(disk, &batch)?;
         sync_image(disk)?;
         Ok(Report::Replaced(id, Ok((self.totals.clone(), None))))
@@ -99,11 +103,13 @@ impl Store {
             leaves.insert(number);
             Ok(())
         })?;
+
         for number in leaves {
             let (sums, data) = Leaf::hash(disk, File::Seed, number)?;
             // The seed may be meant to repair the image, so the stored checksums are not enough.
             let (actual, _) = Leaf::hash(disk, File::Image, number)?;
             let stored = self.leaf(disk, number)?;
+
             let blocks = children(number).zip(data.chunks(BLOCK_BYTES));
             let blocks = blocks.map(|(block, data)| (block, sums.get(block), data));
             let differs = |(block, sum, _): &(u32, u64, &[u8])| {

@@ -99,6 +99,7 @@ impl Store {
             outgoing.idle_since = None;
             &self.views[&Reader::Peer(peer)]
         });
+
         let response = match (request, view) {
             (Request::Close, None) => return Ok(()),
             (Request::Close, Some(_)) => {
@@ -120,6 +121,7 @@ impl Store {
             }
             _ => Response::Failed,
         };
+
         reports.push(Report::Send(peer, Message::Response(id, response)));
         Ok(())
     }
@@ -158,6 +160,7 @@ impl Store {
         let is_ours = |incoming: &mut Incoming| (incoming.source, incoming.id) == (peer, id);
         let Some(mut incoming) = self.incoming.take_if(is_ours) else { return Ok(()) };
         let is_valid = self.accept(disk, &mut incoming, response, reports)?;
+
         while is_valid
             && incoming.requested.len() < MAX_REQUESTS::get()
             && let Some(part) = incoming.queued.pop_front()
@@ -170,12 +173,15 @@ impl Store {
                 }
             }));
         }
+
         let is_over = !is_valid || incoming.history.is_some() && incoming.requested.is_empty();
         let history = incoming.history.clone();
         self.incoming = Some(incoming);
         if !is_over {
             return Ok(());
         }
+
+        // The result counts only if the whole image has the root that the source has announced.
         self.abandon(disk, reports)?;
         sync_received(disk)?;
         let result = match history.filter(|it| it.stand().position.checksum == self.totals.root()) {

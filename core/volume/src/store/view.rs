@@ -111,6 +111,8 @@ impl Store {
                 Ok(())
             })?;
         }
+
+        // If an undo file is missing or incomplete, the view does not reach the point's root.
         let mut totals = self.totals.clone();
         for leaf in view.records.keys() {
             totals.set(*leaf, self.resolve(disk, &view, *leaf)?.0.total());
@@ -118,6 +120,7 @@ impl Store {
         if totals.root() != root {
             return Err(Error::Damaged(File::Undo(point)));
         }
+
         self.views.insert(reader, View { totals, ..view });
         Ok(())
     }
