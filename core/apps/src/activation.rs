@@ -304,6 +304,7 @@ impl Activation {
             self.stage = Stage::Up;
             return fx.emit(Event::Risen { token });
         };
+
         let run = self.next_run();
         self.stage = Stage::Rising { at, run, until: now.after_ms(up_ms.max(1)) };
         fx.emit(Event::Do { run, step, token });
@@ -322,6 +323,7 @@ impl Activation {
         let left = &self.steps[..top];
         let last = left.iter().rposition(|planned| planned.step.leaves());
         bug!(undone_from_the_first => let last = left.iter().position(|it| it.step.leaves()));
+
         if self.kept > 0 && last.is_none_or(|at| at < self.kept) {
             self.stage = Stage::Rewound;
             return fx.emit(Event::Rewound);
@@ -330,6 +332,7 @@ impl Activation {
             self.stage = Stage::Down;
             return fx.emit(Event::Fallen { token });
         };
+
         let Planned { step, down_ms, .. } = self.steps[at];
         let own = now.after_ms(down_ms.max(1));
         // A deadline must be in the future after a tick, even when no time is left.
@@ -434,7 +437,9 @@ impl Machine for Activation {
                     way.is_sorted_by(|a, b| a.step < b.step),
                     "steps must be in declaration order"
                 );
-                (self.token, self.steps) = (token, way);
+
+                self.token = token;
+                self.steps = way;
                 self.start_step(now, 0, fx);
             }
             Input::Command(Command::Down { by }) => self.on_down(now, 0, by, fx),

@@ -343,6 +343,7 @@ impl Agent {
             self.view.take(&key, value.as_deref());
             disturbed |= self.view.up.len() != up_before;
         }
+
         if let Some(placing) = &mut self.placing {
             placing.needs_plan = true;
             if disturbed {
@@ -428,6 +429,8 @@ impl Agent {
     fn on_placed(&mut self, done: bool) {
         let Some(placing) = &mut self.placing else { return };
         placing.needs_plan = true;
+
+        // The next plan must see these tables, even if the watch has not reported them yet.
         bug!(unwritten_tables_count_as_written => let done = true);
         let tables = placing.pending_tables.take().filter(|_| done).unwrap_or_default();
         for (name, table) in tables {
@@ -469,6 +472,7 @@ impl Agent {
             }
             self.paused_hooks.retain(|name, _| self.view.apps.contains_key(name));
         }
+
         let (view, stopping) = (&self.view, self.stopping);
         self.instances.retain(|name, instance| {
             instance.reconcile(&mut InstanceContext { cx, view, name, stopping, out: &mut *out });
@@ -477,6 +481,7 @@ impl Agent {
             }
             !instance.is_finished()
         });
+
         let takes_part = !self.stopping && !self.view.apps.is_empty();
         if takes_part != self.takes_part {
             self.takes_part = takes_part;
@@ -492,13 +497,16 @@ impl Agent {
         if placing.pending_tables.is_some() || !(placing.needs_plan || due) {
             return;
         }
+
         placing.needs_plan = false;
         let allowance = placing.pace.allowance(now);
         let plan = plan_at(&self.view, allowance, cx.wall);
+
         let opens_ms = plan.opens_ms;
         bug!(far_windows_set_no_timer => let opens_ms = opens_ms.filter(|ms| *ms <= WINDOW_MS));
         // Cap the wait, because the wall clock may be adjusted in the meantime.
         placing.window_opens_at = opens_ms.map(|ms| now.after_ms(ms.min(WINDOW_MS)));
+
         placing.pace.planned(&plan);
         if !plan.tables.is_empty() {
             placing.pending_tables = Some(plan.tables.clone());
@@ -524,8 +532,10 @@ impl Machine for Agent {
             Input::Message { message, .. } => match message {},
             Input::Start | Input::Tick | Input::Link { .. } => {}
         }
+
         self.reconcile(cx, &mut out);
         self.place(cx, &mut out);
+
         out.into_iter().for_each(|event| fx.emit(event));
     }
 

@@ -236,16 +236,19 @@ impl Application {
             | Step::Publish
             | Step::Own => return Ok(false),
         };
+
         self.cancel_step(io);
         let databases = self.databases.as_ref();
         let databases = databases.filter(|open| open.definition.database == definition.database);
         let databases = databases.ok_or(Detached::NotOpen)?;
+
         if step == Step::Start {
             databases.check_attached()?;
             self.program = Some(Program::Starting(run));
             self.may_lag = definition.max_lag.is_some() || !definition.volume.is_empty();
             return Ok(false);
         }
+
         if step == Step::Replicate && !definition.volume.is_empty() {
             io.events.push(Event::UseVolumes(Arc::clone(definition)));
         }
@@ -295,6 +298,7 @@ impl Application {
         self.program = None;
         let Some(election) = &mut self.election else { return };
         election.end();
+
         let names = self.databases.iter().flat_map(Databases::names);
         let flush = |name: &Name| {
             (name.clone(), io.start(Task::Database(name.clone(), Operation::Flush)), false)
@@ -314,9 +318,13 @@ impl Application {
         if let Some(databases) = &mut self.databases {
             databases.poll(io, shared, sets);
         }
+
+        // The election depends on what the databases and the zones have just learned.
         self.zones.poll(io, shared, self.databases.as_ref(), self.deadline.is_some());
         self.poll_election(io, shared);
         self.poll_step(io, shared);
+
+        // A program whose commits can no longer be acknowledged must stop.
         if let (Some(Program::Running(run)), Some(databases)) = (self.program, &self.databases)
             && let Err(detached) = databases.check_attached()
         {
@@ -324,10 +332,12 @@ impl Application {
             self.program = Some(Program::Broken);
             shared.to_agent.push_back(agent::Command::Broke { app: io.app.clone(), run, why });
         }
+
         self.deploys.poll(io, shared);
         self.stops.poll(io);
         self.departures.poll(io.port);
         self.poll_leaving(io, shared);
+
         self.ring_writes.retain(|(ticket, run)| {
             let Some(answer) = io.port.answer(*ticket) else { return true };
             shared.to_agent.push_back(ring_answer(io, *run, answer.ok().and_then(ring::written)));
@@ -339,6 +349,7 @@ impl Application {
         if self.program.is_some() || self.stops.is_stopping() {
             return;
         }
+
         let app = shared.view.app(io.app);
         let is_wanted = shared.replicates
             && !self.zones.is_standby()
@@ -353,6 +364,7 @@ impl Application {
             self.zones.is_standby()
                 || !others.any(|(_, it)| it.token.is_some() && it.build < app.build)
         };
+
         if let Some(open) = self.databases.take_if(is_outdated) {
             let stopped = !is_wanted && app.is_none_or(|app| app.stopped);
             io.events.push(Event::Close { app: io.app.clone(), stopped });
@@ -366,6 +378,7 @@ impl Application {
                 shared.to_agent.push_back(ended(io, run, Err(why)));
             }
         }
+
         if let Some(app) = app.filter(|_| is_wanted && self.databases.is_none()) {
             self.databases = Some(Databases::open(io, &app.definition));
         }
@@ -392,6 +405,8 @@ impl Application {
             };
             news = election.poll(io, conditions, &mut self.departures);
         }
+
+        // The host learns the deadline before the agent learns that it may start the program.
         let deadline = self.election.as_ref().and_then(|election| election.deadline);
         if core::mem::replace(&mut self.deadline, deadline) != deadline {
             io.events.push(Event::Deadline(io.app.clone(), deadline));
@@ -412,6 +427,7 @@ impl Application {
                 databases.on_attached(&name);
             }
         }
+
         match step.operations.front().cloned().filter(|_| result.is_ok()) {
             Some((name, operation)) => {
                 step.ticket = Some(io.start(Task::Database(name, operation)));
@@ -425,6 +441,7 @@ impl Application {
                 if is_restoring && purpose == Purpose::Step(Step::Replicate) && result.is_ok() {
                     return;
                 }
+
                 self.step = None;
                 match purpose {
                     Purpose::Flush => self.end_flush(io, shared, run, result),
@@ -442,11 +459,13 @@ impl Application {
                     if !*is_last && (is_done || io.reached(since.after_ms(FLUSH_TIMEOUT_MS))) {
                         io.cancel(*ticket);
                         let detach = Task::Database(name.clone(), Operation::Detach);
-                        (*ticket, *is_last) = (io.start(detach), true);
+                        *ticket = io.start(detach);
+                        *is_last = true;
                         return true;
                     }
                     !is_done
                 });
+
                 if operations.is_empty() || io.reached(since.after_ms(LEAVE_TIMEOUT_MS)) {
                     let election = self.election.take().expect("only an election is left");
                     // The withdrawal of a queued candidate continues in the background.

@@ -214,21 +214,19 @@ impl Databases {
         if is_stopping {
             return self.replicas.values().any(|replica| replica.probe.is_dead());
         }
+
         self.replicas.iter().any(|(name, replica)| {
             let is_queued = |node: &NodeId| {
                 *node != io.me()
                     && view.report(io.app, *node).is_some_and(|it| it.priority.is_some())
             };
             let standbys = || Replicas::of(view, io.app, name).in_sync().filter(is_queued).count();
-            replica.probe.is_stalled()
-                || (replica.probe.is_isolated()
-                    || replica.probe.is_full()
-                    || replica.probe.is_too_slow())
-                    && standbys()
-                        >= self.definition.database[name]
-                            .copies
-                            .min(replica.limit.1.unwrap_or(u32::MAX))
-                            as usize
+            let max_copies = replica.limit.1.unwrap_or(u32::MAX);
+            let copies = || self.definition.database[name].copies.min(max_copies) as usize;
+
+            let probe = &replica.probe;
+            let is_hindered = probe.is_isolated() || probe.is_full() || probe.is_too_slow();
+            probe.is_stalled() || is_hindered && standbys() >= copies()
         })
     }
 
@@ -249,13 +247,17 @@ impl Databases {
         shared: &mut Shared<'_>,
         sets: Option<&SortedMap<Name, Registered>>,
     ) {
-        let (app, me, view) = (io.app, io.me(), shared.view);
+        let app = io.app;
+        let me = io.me();
+        let view = shared.view;
+
         let is_new = self.view_version.replace(shared.view_version) != Some(shared.view_version);
         self.has_run |= is_new && view.reports(app).any(|(_, report)| report.token.is_some());
         let lowest_token = self.lowest_token();
         let waits = !self.has_run
             && is_left_to_last_primary(view, &self.definition, me)
             && !io.reached(self.head_start_ends);
+
         for (name, replica) in &mut self.replicas {
             let others = Replicas::of(view, app, name);
             let set = sets.and_then(|sets| sets.get(name));
@@ -263,12 +265,14 @@ impl Databases {
             if replica.revision.replace(revision) != Some(revision) {
                 replica.register(io, name, set.cloned().unwrap_or_default());
             }
+
             if let Some(context) = is_new.then(|| context(view, app, &others, me))
                 && replica.context.as_ref() != Some(&context)
             {
                 io.events.push(Event::Context(app.clone(), name.clone(), context.clone()));
                 replica.context = Some(context);
             }
+
             replica.poll_probe(io, shared, name);
             replica.is_promotable = (replica.status.as_ref())
                 .filter(|_| !waits && !replica.probe.is_stalled())
@@ -277,6 +281,7 @@ impl Databases {
                     !(replica.probe.warning().is_some() && runs_elsewhere(view, app, name, me))
                 })
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
+
             let cluster = Cluster { view, size: shared.cluster_size };
             replica.poll_write(io, cluster, name, lowest_token);
             if let Some(set) = set.filter(|_| is_new) {
@@ -285,6 +290,8 @@ impl Databases {
             }
             replica.poll_start_over(io, name, &others);
         }
+
+        // A write that waited for every database to be claimed may now be due.
         if self.lowest_token() != lowest_token {
             io.port.progress();
         }
@@ -343,6 +350,7 @@ impl Replica {
         if let Some(why) = self.probe.warning().filter(|_| !self.probe.is_stalled()) {
             return last.map(|last| encode(&CopyReport { why: why.into(), ..last }));
         }
+
         let edited = last.is_some_and(|it| it.edited);
         let why = STALLED.into();
         Some(encode(&CopyReport { why, failed: true, edited, ..CopyReport::default() }))
@@ -355,6 +363,7 @@ impl Replica {
         if self.probe.is_stalled() == was_stalled && self.probe.warning() == warning {
             return;
         }
+
         let key = Key::Copy(io.app.clone(), name.clone(), io.me());
         shared.presence.set(key.text(), self.published_report());
         if !was_stalled && self.probe.is_stalled() {
@@ -385,6 +394,7 @@ impl Replica {
                 else {
                     return;
                 };
+
                 // Members change only once the takeover has claimed every database. If it fails,
                 // the previous primary may be the only node that has all of them.
                 if self.token == set.token && lowest_token < set.token {
@@ -393,6 +403,7 @@ impl Replica {
                 if self.last_write.replace((*opening, *serial)) == Some((*opening, *serial)) {
                     return;
                 }
+
                 let record = cluster.record(io.app, set, self.limit.1);
                 self.write = Some(SetWrite::start(io, name, &record, *revision));
             }
@@ -423,6 +434,7 @@ impl Replica {
         let view = cluster.view;
         let is_placed = |node: &NodeId| view.table(io.app).contains(&Id(*node));
         let own = view.report(io.app, io.me()).filter(|it| it.state == State::Ready);
+
         if let Some(set) = &current.in_sync
             && self.write.is_none()
             && own.is_some_and(|report| report.token == Some(set.token))
@@ -489,6 +501,7 @@ impl Replica {
                 None
             }
         };
+
         self.start_over = next.unwrap_or_else(|| StartOver::NotBefore(io.after_ms(START_OVER_MS)));
     }
 }

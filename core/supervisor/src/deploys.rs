@@ -42,14 +42,17 @@ impl Deploys {
             notice.iter().filter(|_| is_written).for_each(|notice| io.notice(notice.clone()));
             self.request = pause(io);
         }
+
         if !shared.is_placer {
             self.deployer = Deployer::default();
             self.request = Request::None;
             return self.collect_stages(io);
         }
+
         self.collect_stages(io);
         let is_due = self.advance(io, shared.view);
         self.collect_stages(io);
+
         match &mut self.request {
             Request::NotBefore(at) if !io.reached(*at) => {}
             Request::None | Request::NotBefore(_) if is_due => {
@@ -109,10 +112,12 @@ impl Deploys {
         let key = Key::App(io.app.clone()).text();
         let previous = items.iter().find(|item| item.key == key.as_bytes())?.mod_revision;
         let view = io.decoded.list(items).clone();
+
         // The deployer follows the mirror. A view from the future would make it forget its timers.
         let mut ahead = self.deployer.clone();
         let moment = moment(io, &view, revision, shared.view);
         let Next::Write(change) = ahead.next(&moment) else { return None };
+
         let ticket = io.port.change(write_change(&change, previous, revision));
         Some(Request::Writing(ticket, verdict(&view, &change)))
     }

@@ -129,9 +129,12 @@ impl Election {
             let why = "commits make no progress on this node: leaving the application to another";
             io.notice(Notice::Failed(why.into()));
         }
+
+        // A node that yields no longer renews its lease.
         if let Some(candidate) = self.candidate.as_mut().filter(|_| !self.is_yielding) {
             candidate.poll(io.port);
         }
+
         let news = match self.phase {
             Phase::Campaigning(at) => self.poll_queue(io, conditions, at, departures),
             Phase::Holding => self.poll_leases(io, conditions),
@@ -199,6 +202,7 @@ impl Election {
         if self.candidate.as_mut()?.guard()?.check(io.now()).is_err() {
             return Some(false);
         }
+
         if let Some(list) = &mut self.stops {
             let view = list.poll_view(io)?;
             self.stops = None;
@@ -207,6 +211,7 @@ impl Election {
                 return Some(false);
             }
         }
+
         bug!(starts_without_rereading => return Some(true));
         match self.phase {
             Phase::Reading { get, is_confirmed } => {
@@ -241,6 +246,7 @@ impl Election {
         let candidate = self.candidate.as_mut()?;
         let Stage::Granted(token) = candidate.stage() else { return None };
         let until = candidate.guard()?.valid_until();
+
         self.deadline = Some(conditions.zone_lease.map_or(until, |zone| zone.min(until)));
         self.phase = Phase::Holding;
         io.port.progress();
@@ -256,6 +262,7 @@ impl Election {
         let mut loss = guard.check(io.now()).err();
         // After a revocation the next holder may be running already, so there is no time to stop gracefully.
         let mut until = if loss == Some(Loss::Taken) { io.now() } else { guard.valid_until() };
+
         let is_extended = conditions.has_overtime
             && !self.is_yielding
             // It must begin while the lease is valid, or the next holder might have missed the record.
@@ -267,15 +274,18 @@ impl Election {
         } else {
             self.overtime = None;
         }
+
         let before = |time: Time, ms: u64| Time(time.0.saturating_sub(ms * 1_000));
         let parting_ms = self.campaign.ttl_ms * u64::from(PARTING_PERCENT) / 100;
         let deadline = zone_lease.map_or(until, |zone| zone.min(until));
         self.deadline = Some(deadline);
+
         let is_zone_ending = zone_lease.is_some_and(|zone| io.reached(before(zone, ZONE_GRACE_MS)));
         let is_ending = loss.is_some() || is_zone_ending || self.is_yielding;
         if !is_ending && !io.reached(before(until, parting_ms)) {
             return None;
         }
+
         if is_zone_ending {
             io.notice(Notice::ZoneLeaseEnding);
         } else if !is_ending || loss == Some(Loss::Expired) {
@@ -283,6 +293,7 @@ impl Election {
                 "the lease was not renewed in time, so the program stops: see `quorate doctor`";
             io.notice(Notice::Failed(why.into()));
         }
+
         self.phase = Phase::Ending;
         let within_ms = deadline.since_us(io.now()) / 1_000;
         Some(match loss {

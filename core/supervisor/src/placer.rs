@@ -77,9 +77,11 @@ impl Placer {
     ) -> Option<u64> {
         self.poll_write(port, out);
         self.departures.poll(port);
+
         if self.takes_part && self.candidate.is_none() && port.reached(self.retry_at) {
             self.candidate = Some(Candidate::new(Campaign::new(PLACER.into(), self.ttl_ms)));
         }
+
         let candidate = self.candidate.as_mut()?;
         candidate.poll(port);
         let is_lost = candidate.guard().is_some_and(|guard| guard.check(port.now()).is_err());
@@ -88,7 +90,8 @@ impl Placer {
             Stage::Entering | Stage::Queued if self.takes_part => {}
             _ => {
                 self.departures.add(port, self.candidate.take()?);
-                (self.retry_at, self.write) = (port.now().after_ms(RETRY_MS), None);
+                self.retry_at = port.now().after_ms(RETRY_MS);
+                self.write = None;
             }
         }
         None
@@ -109,6 +112,7 @@ impl Placer {
             Some(Write::Failed(until)) if port.reached(*until) => false,
             _ => return,
         };
+
         self.write = None;
         out.push_back(agent::Command::Placed(is_written));
     }

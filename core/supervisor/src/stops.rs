@@ -53,6 +53,7 @@ impl StopRecords {
             self.is_stopping = stop.as_ref().is_some_and(|it| !it.is_over);
             self.token = stop.as_ref().map_or(self.token, |it| it.token);
         }
+
         self.writes.retain(|write| write.node != node);
         self.writes.push(Write { node, stop, phase: Phase::NotBefore(io.now()) });
         self.poll(io);

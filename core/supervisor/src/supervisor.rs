@@ -177,6 +177,7 @@ impl Supervisor {
         self.application(step.cx, name);
         let (port, application) = self.applications.get_mut(name).expect("it was just created");
         let decoded = self.decoded.get_mut(name).expect("it was just created");
+
         let view = self.agent.view();
         let mut shared = Shared {
             view,
@@ -191,7 +192,9 @@ impl Supervisor {
             is_placer: self.agent.is_placer(),
             is_stopping: self.shutdown.is_some(),
         };
-        let (wall_ms, events) = (step.cx.wall.0, &mut step.events);
+
+        let wall_ms = step.cx.wall.0;
+        let events = &mut step.events;
         port.step(step.cx.now, response, |port| {
             let io = &mut Io { port, app: name, decoded, wall_ms, finished: &mut finished, events };
             application.poll(io, &mut shared, self.mirror.sets.get(name));
@@ -201,6 +204,7 @@ impl Supervisor {
             }
         });
         events.extend(port.take_calls().into_iter().map(Event::Call));
+
         if application.is_idle() && view.app(name).is_none() {
             self.applications.remove(name);
             self.decoded.remove(name);
@@ -219,6 +223,7 @@ impl Supervisor {
         if let Some(Response::Answer(_, Ok(_))) = response {
             self.trusts_view_until = step.cx.now.after_ms(QUORUM_SILENCE_MS);
         }
+
         self.port.step(step.cx.now, response, |port| {
             let token = self.placer.poll(port, &mut step.to_agent);
             self.mirror.poll(port, token, &mut step.to_agent);
@@ -288,6 +293,7 @@ impl Supervisor {
                         ZoneResponse::Refused("the node is serving too many requests".into());
                     return step.events.push(Event::Reply(id, ZoneReply::Send(busy.into(), None)));
                 }
+
                 let name = request.app.clone();
                 self.application(step.cx, &name).zones.server.accept(id, from, request);
                 (Some(name), Arrival::default())
@@ -302,6 +308,7 @@ impl Supervisor {
                 return step.to_agent.push_back(agent::Command::ForceStop);
             }
         };
+
         if let Some(name) = name {
             self.poll_application(step, &name, arrival);
         }
@@ -321,12 +328,15 @@ impl Supervisor {
                 _ => {}
             }
         }
+
         let mut events = Events::<Agent>::default();
         let was_placer = self.agent.is_placer();
         self.agent.handle(step.cx, input, &mut events);
         if was_placer != self.agent.is_placer() {
             changed = Changed::All;
         }
+
+        // The applications see the new view before they get the events that follow from it.
         let names = match changed {
             Changed::Some(names) => names,
             Changed::All => {
@@ -340,6 +350,7 @@ impl Supervisor {
                 self.poll_application(step, &name, Arrival::default());
             }
         }
+
         events.0.into_iter().for_each(|event| self.on_agent_event(step, event));
     }
 
@@ -395,7 +406,7 @@ impl Supervisor {
 
     /// Returns the next phase of the shutdown, if the current one is over.
     fn advance_shutdown(&mut self, step: &mut Step) -> Option<Shutdown> {
-        let (now, me) = (step.cx.now, step.cx.me);
+        let Cx { now, me, .. } = step.cx;
         let mut applications = self.applications.values().map(|(_, application)| application);
         match self.shutdown? {
             Shutdown::StoppingPrograms if self.agent.is_idle() => {
@@ -454,6 +465,7 @@ impl Machine for Supervisor {
         if self.shutdown == Some(Shutdown::Done) {
             return;
         }
+
         let step = &mut Step { cx, to_agent: VecDeque::new(), events: Vec::new() };
         match input {
             Input::Command(command) => self.on_command(step, command),
@@ -467,20 +479,25 @@ impl Machine for Supervisor {
             }
             Input::Start | Input::Link { .. } => {}
         }
+
+        // The agent, the node and the shutdown can each give the others more work.
         loop {
             while let Some(command) = step.to_agent.pop_front() {
                 self.step_agent(step, Input::Command(command));
             }
+
             if let Some(Shutdown::RevokingLeases(_)) = self.shutdown {
                 self.presence.clear();
             }
             self.poll_node(step, None);
+
             match self.advance_shutdown(step) {
                 Some(next) => self.shutdown = Some(next),
                 None if step.to_agent.is_empty() => break,
                 None => {}
             }
         }
+
         step.events.drain(..).for_each(|event| fx.emit(event));
     }
 

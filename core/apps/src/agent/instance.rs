@@ -181,6 +181,7 @@ impl Instance {
         self.most_up = self.most_up.max(here.view.up.len());
         self.probation.take_if(|until| *until <= now);
         self.failure_expires.take_if(|at| *at <= now);
+
         let latest = here.view.app(here.name).map(|app| app.build);
         self.defers_until.take_if(|(until, primary)| {
             let is_retaken = here
@@ -189,6 +190,7 @@ impl Instance {
                 .any(|(_, it)| it.token.is_some() && Some(it.build) == latest);
             *until <= now || is_retaken || here.stopping || !here.view.is_running(*primary)
         });
+
         let failure = latest.and_then(|it| Some((it, failed_on(here.view, here.name, it)?)));
         // A node that restarts from an old copy of the registry goes back to an earlier build. Another
         // attempt must then be allowed, or no node would ever prove the latest one.
@@ -197,12 +199,15 @@ impl Instance {
                 .report(here.name, *node)
                 .is_none_or(|it| it.build >= *build || !it.is_stable())
         });
+
         if self.activation.deadline().is_some_and(|deadline| deadline <= now) {
             self.drive(Input::Tick, here);
         }
         if !self.activation.is_down() {
             self.build = self.build.max(reinstated_build(here.view, &self.definition).unwrap_or(0));
         }
+
+        // A hook, a release command or an unfinished stop may override the duty, in that order.
         let mut duty = self.duty(here);
         self.run_hooks(duty, here);
         if self.hooks.blocks_move() {
@@ -212,6 +217,8 @@ impl Instance {
             duty = Duty::Run { priority: 0, renews: false };
         }
         duty = self.reconcile_stop(duty, here);
+
+        // Each of these steps can complete at once, and the next one then continues from there.
         if !self.activation.is_down() && !self.activation.is_falling() && self.must_stop(duty, here)
         {
             if self.next_services(duty, here).is_some() {
@@ -228,6 +235,7 @@ impl Instance {
         if self.activation.is_down() {
             self.reconcile_inactive(duty, here);
         }
+
         self.publish_report(duty, here);
     }
 
@@ -235,6 +243,7 @@ impl Instance {
         if here.stopping || are_last_leaving(here.view, here.name, self.most_up) {
             return Duty::Nothing;
         }
+
         let now = match self.lock {
             _ if !self.activation.is_down() => Now::AtWork,
             LockState::Holder { .. } | LockState::Ending { .. } => Now::AtWork,
@@ -271,6 +280,7 @@ impl Instance {
         if self.is_spare && here.view.spare(here.name) != Some(here.cx.me) {
             return !self.awaits_release(here);
         }
+
         match duty {
             Duty::Nothing | Duty::GiveWay => true,
             Duty::Run { renews, .. } => {

@@ -155,6 +155,7 @@ impl Deployer {
         let is_fetching =
             |number| deploy.is_some_and(|it| it.number == number && it.phase == Phase::Fetching);
         self.fetch.take_if(|fetch| !is_fetching(fetch.number));
+
         let Some(app) = at.view.app(at.name).filter(|_| !at.view.is_unread(at.name)) else {
             return Next::Wait(None);
         };
@@ -183,6 +184,7 @@ impl Deployer {
         if app.stopped && !deploy.starts && !awaits_first_version(at.view, at.name) {
             return refuse(Cause::new("an operator has stopped the application"));
         }
+
         let definition = &deploy.definition;
         let Some(fetch) = &mut self.fetch else {
             let nodes = start::eligible_nodes(at.cluster.clone(), definition);
@@ -193,16 +195,19 @@ impl Deployer {
             self.fetch = Some(Fetch { number: deploy.number, results, ended: None });
             return Next::Stage(deploy.number, Arc::new(definition.clone()), nodes);
         };
+
         match fetch.outcome(at.cluster) {
             None => return Next::Wait(None),
             Some(Err(cause)) => return refuse(cause),
             Some(Ok(())) => {}
         }
+
         let ended = *fetch.ended.get_or_insert(at.now);
         let until = ended.after_ms(wait_for_overlap_ms(at, app, definition));
         if at.now < until {
             return Next::Wait(Some(until));
         }
+
         match start::records(at.view, at.cluster, definition, at.revision) {
             Err(why) => refuse(Cause::new(why.to_string())),
             Ok(records) => {
@@ -229,6 +234,7 @@ impl Deployer {
         let mut update = trial.update.clone();
         let sighting =
             Sighting { passing: trial.stable(), required: trial.required(), policy: trial.policy };
+
         match self.judge(at, (Stage::Trial, update.build), sighting) {
             Verdict::Failed(cause) => give_up(at, app, deploy, cause),
             Verdict::Passed => {
@@ -256,13 +262,16 @@ impl Deployer {
                 Next::Wait(None)
             };
         }
+
         let mut update = at.view.update(at.name).cloned();
         let spare = update.as_mut().and_then(|it| it.terms.as_mut()?.spare.take());
         let without_spare = spare.map(|_| (app.clone(), update));
+
         let mut sighting = sight(at, app);
         if deploy.was_ready {
             sighting.policy.observe = Span(0);
         }
+
         // A spare has left the election, so it must return if no other node can take the lock.
         let is_alone = at.view.table(at.name).iter().all(|id| Some(*id) == spare);
         match self.judge(at, (Stage::Completion, app.build), sighting) {
@@ -287,6 +296,7 @@ impl Deployer {
             false => Verdict::Passed,
         };
         bug!(failure_is_reported_before_the_rollback => let verdict = Verdict::Passed);
+
         let rollback_failure = match verdict {
             Verdict::Pending(until) => return Next::Wait(Some(until)),
             Verdict::Passed => None,
@@ -299,11 +309,15 @@ impl Deployer {
         let now = at.now;
         self.watch.take_if(|watch| watch.subject != subject);
         let watch = self.watch.get_or_insert_with(|| Watch::new(at, subject));
+
+        // One failure decides, whatever the instances do afterwards.
         watch.failure = watch.failure.take().or_else(|| Some((watch.find_failure(at)?, now)));
         if let Some((cause, since)) = &watch.failure {
             let undone_by = wait_for_undo(at, *since).filter(|_| subject.0 != Stage::Rollback);
             return undone_by.map_or_else(|| Verdict::Failed(cause.clone()), Verdict::Pending);
         }
+
+        // Enough instances must pass for the whole period, which any change among them restarts.
         let Sighting { passing, required, policy } = sighting;
         let count = passing.len();
         if passing != watch.passing.0 {
@@ -314,10 +328,12 @@ impl Deployer {
             let until = watch.passing.1.after_ms(policy.observe.0);
             return if until <= now { Verdict::Passed } else { Verdict::Pending(until) };
         }
+
         // A release command has a time limit of its own, and undoing it takes as long as the data needs.
         if at.view.is_releasing(at.name) || is_undoing(at) {
             watch.started = now;
         }
+
         watch.down = is_down(at.view, at.name).then(|| watch.down.unwrap_or(now));
         let outage = watch.down.zip(outage_limit(at, subject.0));
         let outage = outage.map(|(since, limit)| (since.after_ms(limit.0), limit));
@@ -328,6 +344,7 @@ impl Deployer {
             let why = format!("the program could not be started for {limit}: {why}");
             return Verdict::Failed(Cause { why, node });
         }
+
         let within = policy.within;
         let until = watch.started.after_ms(within.0);
         match until <= now {
@@ -384,11 +401,13 @@ fn wait_for_overlap_ms(at: &Moment<'_>, app: &App, next: &Definition) -> u64 {
     if !start::may_overlap(app, next) {
         return 0;
     }
+
     if is_working(at.view, at.name) {
         let spares = start::spares(at.view, at.cluster, next);
         let is_coming = !spares.is_empty() && spares.iter().all(|(_, stands_by)| !stands_by);
         return if is_coming { SPARE_WAIT_MS } else { 0 };
     }
+
     let current = &app.definition;
     let has_worked = ready_versions(at.view, at.name).iter().any(|it| it.definition == *current);
     match has_worked && is_failing_over(at.view, app) {
@@ -424,6 +443,7 @@ impl Fetch {
                 None => is_pending |= cluster.is_running(*node),
             }
         }
+
         bug!(deploy_starts_before_the_fetch => return Some(Ok(())));
         (!is_pending).then_some(if is_done { Ok(()) } else { Err(unreachable) })
     }
@@ -450,14 +470,15 @@ fn give_up(at: &Moment<'_>, app: &App, deploy: Option<&Deploy>, cause: Cause) ->
         Some(node) => format!("the new version failed on {}: {}", node.0.short(), cause.why),
         None => cause.why.clone(),
     };
-    let deploy = deploy.map(|it| Deploy {
+    let deploy = deploy.map(|deploy| Deploy {
         phase: Phase::RollingBack,
         was_ready: false,
         failure: Some(cause),
         failed_ms: Some(at.wall_ms),
-        starts: it.starts || at.view.update(at.name).is_none(),
-        ..it.clone()
+        starts: deploy.starts || at.view.update(at.name).is_none(),
+        ..deploy.clone()
     });
+
     let (mut app, update) = match at.view.update(at.name) {
         Some(update) => {
             let on_trial = Update { phase: update::Phase::Trial, ..update.clone() };
@@ -466,6 +487,7 @@ fn give_up(at: &Moment<'_>, app: &App, deploy: Option<&Deploy>, cause: Cause) ->
         }
         None => (app.clone(), None),
     };
+
     let was_stopped = deploy.as_ref().is_some_and(|it| it.starts);
     bug!(failed_deploy_starts_the_old_version => let was_stopped = was_stopped && update.is_none());
     app.stopped |= was_stopped;

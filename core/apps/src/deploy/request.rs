@@ -138,6 +138,7 @@ impl Request {
         if queued >= MAX_QUEUED {
             return Err(Refusal::Busy);
         }
+
         let mut change = Change::new(name);
         match view.app(name) {
             Some(app) if app.zone.as_ref().is_some_and(|zone| !zone.runs()) => {
@@ -166,6 +167,7 @@ impl Request {
                 change.app = Some((app, None));
             }
         }
+
         // It waits for a trial, but not for a version that is only being observed.
         let has_trial = Trial::of(view, name).is_some();
         let number =
@@ -229,12 +231,14 @@ impl Request {
         let mut change = Change::new(&name);
         let is_first = super::awaits_first_version(view, &name);
         app.stopped &= !is_first;
+
         if is_first || view.app(&name).is_none_or(|it| it.definition != app.definition) {
             let is_replaced: fn(&Deploy) -> bool = |_| true;
             bug!(queued_deploy_outlives_an_apply => let is_replaced = |it: &Deploy| it.phase != Phase::Fetching);
             let number = self.close_earlier(view, &mut change, is_replaced);
             let deploy = Deploy::new(number, kind, app.definition.clone(), self.now_ms);
             let deploy = Deploy { origin: self.origin, ..deploy.started(view, self.now_ms) };
+
             // A deploy that keeps the build moves instances, which the placer observes.
             let keeps_running = kind != Kind::Deploy
                 && view.app(&name).is_some_and(|it| it.build == app.build)
@@ -245,6 +249,7 @@ impl Request {
             });
             trim(view, &mut change);
         }
+
         change.app = Some((app, update));
         change
     }
@@ -273,6 +278,7 @@ impl Request {
             change.deploys.extend(view.deploys(&name).map(|it| (it.number, None)));
             return number;
         };
+
         let has_failed = has_failed(view, &name, app.build);
         let is_settled = is_settled(view, &name);
         for deploy in view.deploys(&name).filter(|it| !it.phase.is_over() && is_replaced(it)) {
@@ -286,6 +292,7 @@ impl Request {
             };
             change.put(deploy.clone().ended(phase, view, self.now_ms));
         }
+
         let mut current = view.deploys(&name).filter(|it| it.definition == app.definition);
         if let Some(last) = current.next_back() {
             // A version that has failed may work by now, as when the operator has installed what it lacked.
@@ -294,6 +301,7 @@ impl Request {
             }
             return number;
         }
+
         // A take-over or a restore has defined it, and it has not run here.
         if app.stopped && app.definition.stack.is_some() {
             return number;
@@ -331,12 +339,14 @@ fn trim(view: &View, change: &mut Change) {
     let latest = latest_number(view, &change.name);
     let added = change.deploys.range(latest + 1..).filter(|(_, it)| it.is_some());
     let count = view.deploys(&change.name).count() + added.count();
+
     let mut needed = super::ready_programs(view, &change.name);
     // A rollback without a number goes to one of these.
     needed.extend(ready_versions(view, &change.name).into_iter().take(2));
     let current = view.app(&change.name).map(|app| &app.definition);
     needed.extend(view.deploys(&change.name).rfind(|it| Some(&it.definition) == current));
     bug!(failed_deploys_displace_the_working_one => needed.clear());
+
     let is_spare = |it: &&Deploy| {
         it.phase.is_over() && !needed.contains(it) && !change.deploys.contains_key(&it.number)
     };

@@ -129,6 +129,7 @@ pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Res
                 .into(),
         ));
     }
+
     // Data that is only added is kept after a rollback, and the earlier version does not use it.
     let keeps_data = earlier.files.iter().all(|it| next.files.contains(it))
         && update::data_paths(earlier).iter().all(|it| update::data_paths(next).contains(it));
@@ -238,6 +239,7 @@ pub(super) fn terms(view: &View, cluster: &View, app: &App, next: &Definition) -
     if !view.reports(name).any(|(_, it)| it.state == State::Ready) {
         return terms;
     }
+
     // With several instances, the others serve while one restarts.
     let is_lone = next.mode == Mode::Pool && next.instances() == 1 && next.overlap != Some(false);
     if may_overlap(app, next) {
@@ -245,6 +247,7 @@ pub(super) fn terms(view: &View, cluster: &View, app: &App, next: &Definition) -
         let spare = spares(view, cluster, next).into_iter().rfind(|(_, stands_by)| *stands_by);
         terms.spare = spare.map(|(id, _)| id);
     }
+
     // The placer may choose any free node.
     let has_room =
         || nodes_apart(view, cluster, next).len() >= free_nodes(view, cluster, next).max(1);
@@ -284,6 +287,7 @@ pub(super) fn records(
     // The deploys before this one may have changed what it replaces.
     crate::change::check(cluster, next)?;
     check_reversible(view, app, next)?;
+
     let (mut started, mut update) = update::replace(app, next, revision);
     let is_same = *next == app.definition;
     let works = if is_same { is_complete(view, app) } else { is_working(view, &next.name) };
@@ -293,10 +297,12 @@ pub(super) fn records(
             if is_same { view.update(&next.name).cloned() } else { Some(update) },
         ));
     }
+
     // A new build has no failures, also if the definition is the same.
     started.build = revision;
     started.stopped = false;
     update.build = revision;
+
     let Some(earlier) = fallback(view, app) else { return Ok((started, None)) };
     let is_blue_green = policy(next).strategy == Strategy::BlueGreen;
     if is_blue_green && free_nodes(view, cluster, next) < next.instances() {
@@ -306,6 +312,7 @@ pub(super) fn records(
                 .into(),
         ));
     }
+
     update.previous.clone_from(earlier);
     // The instances that an unfinished trial has held back keep running.
     if let Some(trial) = Trial::of(view, &next.name) {

@@ -12,11 +12,12 @@ use crate::record::State;
 
 impl Instance {
     pub(super) fn run_hooks(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {
-        let (view, name, Cx { me, now, .. }) = (here.view, here.name, here.cx);
+        let InstanceContext { view, name, cx: Cx { me, now, .. }, .. } = *here;
         let Some(hooks) = view.app(name).and_then(|app| app.definition.hooks.as_ref()) else {
             self.hooks = HookRunner::default();
             return;
         };
+
         let is_up = self.activation.is_up() && !self.is_spare;
         let others =
             view.reports(name).filter(|(node, it)| *node != me && it.state == State::Ready);
@@ -35,6 +36,7 @@ impl Instance {
                 .then(obstacle)
                 .flatten(),
         };
+
         let due = self.hooks.poll(hooks, seen).into_iter();
         here.out.extend(due.map(|invocation| Event::Hook { app: name.clone(), invocation }));
     }

@@ -86,20 +86,23 @@ impl Instance {
         if self.known_databases == definition.database {
             return self.defers_until.is_some();
         }
-        let (view, name) = (here.view, here.name);
+
+        let InstanceContext { view, name, .. } = *here;
         let earlier = core::mem::replace(&mut self.known_databases, definition.database.clone());
+
         // The primary may already have released the lock.
         let primaries = earlier
             .keys()
-            .filter_map(|it| view.synced(name, it))
-            .map(|it| (it.token, it.primary.0));
+            .filter_map(|database| view.synced(name, database))
+            .map(|set| (set.token, set.primary.0));
         let holders = view.reports(name).filter_map(|(node, it)| Some((it.token?, node)));
         let primary = primaries
             .chain(holders)
             .max()
             .filter(|(_, node)| *node != here.cx.me && view.is_up(*node));
-        self.defers_until =
-            primary.map(|(_, it)| (here.cx.now.after_ms(definition.stop_within.0 + RETAKE_MS), it));
+        self.defers_until = primary
+            .map(|(_, node)| (here.cx.now.after_ms(definition.stop_within.0 + RETAKE_MS), node));
+
         self.leave(here);
         self.defers_until.is_some() || self.lock != LockState::Aside
     }

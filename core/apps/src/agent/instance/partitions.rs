@@ -14,6 +14,7 @@ impl Instance {
         let done = self.ring.reconcile(&self.ring_context(here), &mut orders);
         let app = here.name;
         here.out.extend(orders.into_iter().map(|order| Event::Ring { app: app.clone(), order }));
+
         if let Err(late) = done {
             self.on_broke(self.program_run, late.to_string(), here);
         }
@@ -25,13 +26,12 @@ impl Instance {
     }
 
     fn ring_context<'a>(&self, here: &InstanceContext<'a>) -> ring::RingContext<'a> {
-        let (me, now, release_ms) = (here.cx.me, here.cx.now, self.definition.stop_within.0);
         ring::RingContext {
-            me,
-            now,
+            me: here.cx.me,
+            now: here.cx.now,
             view: here.view,
             name: here.name,
-            release_ms,
+            release_ms: self.definition.stop_within.0,
             has_data: self.definition.partition_data.is_some(),
         }
     }

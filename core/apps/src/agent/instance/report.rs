@@ -19,6 +19,7 @@ impl Instance {
             here.view.app(here.name).filter(|app| app.runs() && app.build == self.build);
         self.gave_up_on_build =
             self.health.is_given_up() && current_app.is_some() && !here.stopping;
+
         let mut report = self.report(duty, here);
         let alike = |new: &Report, old: &Report| {
             let at = Report { since_ms: old.since_ms, ..new.clone() };
@@ -32,6 +33,7 @@ impl Instance {
                 return;
             }
         }
+
         if report != self.report {
             self.report.clone_from(&report);
             here.out.push_back(Event::Report { app: here.name.clone(), report });
@@ -55,6 +57,7 @@ impl Instance {
         if chooses && reports.any(|(node, it)| node != here.cx.me && it.state == State::Ready) {
             return true;
         }
+
         let has_failed = self.report.as_ref().is_some_and(|report| report.state == State::Failed);
         let campaigns = matches!(self.lock, LockState::Candidate { queued: false, .. });
         self.health.until().is_some() || has_failed && campaigns
@@ -77,12 +80,12 @@ impl Instance {
 
     fn report(&self, duty: Duty, here: &InstanceContext<'_>) -> Option<Report> {
         let runs = matches!(duty, Duty::Run { .. });
-        let (mut token, mut priority) = (None, None);
-        if let LockState::Holder { token: lock_token }
-        | LockState::Ending { token: lock_token, .. } = self.lock
-        {
-            token = Some(lock_token);
-        }
+        let token = match self.lock {
+            LockState::Holder { token } | LockState::Ending { token, .. } => Some(token),
+            _ => None,
+        };
+
+        let mut priority = None;
         let mut why = self.last_failure.clone();
         let state = if self.activation.is_up() {
             why = self.instability(here.view);
@@ -124,7 +127,7 @@ impl Instance {
         } else {
             return None;
         };
-        let (build, failures, since_ms) = (self.build, self.health.failures(), here.cx.wall.0);
+
         let stop = self.stop.as_ref().filter(|_| !self.definition.database.is_empty());
         let details = Details {
             checks: self.monitor.statuses.clone(),
@@ -140,6 +143,9 @@ impl Instance {
             services: self.services.clone(),
         };
         let details = (details != Details::default()).then(|| details.into());
-        Some(Report { state, build, token, priority, failures, since_ms, why, details })
+
+        let failures = self.health.failures();
+        let since_ms = here.cx.wall.0;
+        Some(Report { state, build: self.build, token, priority, failures, since_ms, why, details })
     }
 }

@@ -59,6 +59,7 @@ impl Instance {
             }
             return;
         }
+
         self.have_services_failed = false;
         let way = self.plan_steps(here);
         self.drive(Input::Command(Command::Resume { way }), here);

@@ -31,6 +31,7 @@ impl Instance {
         if self.retries_stop(app, here) {
             return;
         }
+
         // A failed instance of the new version keeps its build, so that the placer sees the failure.
         let is_held_back =
             |it: &Trial<'_>| it.holds_back(here.cx.me) && self.build < it.update.build;
@@ -46,6 +47,7 @@ impl Instance {
             self.health = Health::default();
             self.last_failure.clear();
         }
+
         if self.health.is_given_up() && self.health.until().is_some() {
             // Release the lock so that other nodes can try.
             return self.leave(here);
@@ -56,6 +58,7 @@ impl Instance {
         if self.leaves_for_databases(&app.definition, here) {
             return;
         }
+
         // A spare leaves the queue first, because its program could not use a lock that it won later.
         self.is_spare = here.view.spare(here.name) == Some(here.cx.me)
             && !matches!(self.lock, LockState::Holder { .. });
@@ -79,7 +82,8 @@ impl Instance {
                     Mode::Ring => Key::Ring(here.name.clone(), RingKey::Seat(here.cx.me)),
                     Mode::Singleton | Mode::Pool => Key::App(here.name.clone()),
                 };
-                let (app, ttl_ms) = (here.name.clone(), self.ttl_ms(here));
+                let app = here.name.clone();
+                let ttl_ms = self.ttl_ms(here);
                 return here.out.push_back(Event::Campaign { app, name, priority, ttl_ms });
             }
             LockState::Candidate { priority: current, .. }
@@ -93,6 +97,7 @@ impl Instance {
                 return self.leave(here);
             }
         };
+
         if self.health.until().is_some() || waits_for(here.view, app).is_some() {
             return;
         }

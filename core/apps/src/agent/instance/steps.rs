@@ -56,8 +56,10 @@ impl Instance {
 
     /// Records how the last run has ended, and returns whether it has failed.
     fn end_run(&mut self, now: Time) -> bool {
-        (self.check_error, self.probation) = (None, None);
+        self.check_error = None;
+        self.probation = None;
         self.address_run = 0;
+
         let Some(why) = self.failure.take() else {
             self.health.ended(now);
             return false;
@@ -78,6 +80,7 @@ impl Instance {
         if run != self.program_run || self.activation.is_down() || self.activation.is_falling() {
             return;
         }
+
         self.check_error = answer.clone().err();
         // A restart would start a container that someone has stopped, perhaps to copy its files.
         let is_excused = self.services.iter().any(Status::is_stopped);
@@ -117,6 +120,7 @@ impl Instance {
             }
             None => "",
         };
+
         match (step, &self.check_error) {
             (Step::Ready, cause) if self.definition.stack.is_some() => {
                 cause.iter().filter(|it| **it != why).fold(why.clone(), |why, it| why + ": " + it)
@@ -130,6 +134,7 @@ impl Instance {
     pub(super) fn drive(&mut self, input: Input<Activation>, here: &mut InstanceContext<'_>) {
         let mut events = Events::<Activation>::default();
         self.activation.handle(here.cx, input, &mut events);
+
         let app = here.name;
         for event in events.0 {
             match event {
@@ -139,6 +144,7 @@ impl Instance {
                 activation::Event::Halt { run } => self.on_halt(run),
                 _ => {}
             }
+
             here.out.push_back(match event {
                 activation::Event::Do { run, step, token } => {
                     match step {

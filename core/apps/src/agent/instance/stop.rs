@@ -87,10 +87,12 @@ impl Instance {
             stop.failure = stop.record.unsaved.clone();
             return;
         }
+
         // The end of a lease is a failover, and the registry may be out of reach.
         if matches!(self.lock, LockState::Ending { .. }) {
             return;
         }
+
         let record = Stop { at_ms: here.cx.wall.0, token, ..Stop::default() };
         if !self.definition.database.is_empty() {
             write(Some(record.clone()), here);
@@ -122,6 +124,7 @@ impl Instance {
         // A failover keeps its timeout: the program may be waiting for this node's own hung disk.
         let Some(stop) = &mut self.stop else { return };
         self.activation.lift_timeout();
+
         match progress {
             Progress::Exiting => stop.is_followed = true,
             Progress::Killed => stop.on_killed(self.lock),
@@ -184,6 +187,8 @@ impl Instance {
             stop.record.is_forced |= is_requested || self.is_forced;
             stop.has_lost_lease |= matches!(self.lock, LockState::Ending { .. });
             stop.retry_at.take_if(|at| *at <= here.cx.now || stop.record.is_forced);
+
+            // The node has won the lock again, and its stop continues under the new token.
             if let LockState::Holder { token } = self.lock
                 && token > stop.record.token
                 && !here.view.is_superseded(here.name, stop.record.token)
@@ -192,6 +197,8 @@ impl Instance {
                 write(Some(stop.record.clone()), here);
             }
         }
+
+        // A forced stop or the end of the lease shortens a deactivation that is in progress.
         let by = match self.lock {
             _ if self.stop.as_ref().is_some_and(|it| it.record.is_forced) => Some(here.cx.now),
             LockState::Ending { by, .. } => Some(by),
@@ -200,6 +207,7 @@ impl Instance {
         if by.is_some() && self.activation.is_falling() {
             self.drive(Input::Command(activation::Command::Down { by }), here);
         }
+
         let Some(stop) = &self.stop else { return duty };
         let may_start = !(here.stopping && stop.has_lost_lease)
             && here.view.app(here.name).is_some_and(App::runs);
@@ -216,6 +224,7 @@ impl Instance {
                     && !self.must_stop(duty, here)
             }
         };
+
         if is_over {
             self.end_stop(here);
         } else if is_waiting && may_start {
@@ -231,12 +240,14 @@ impl Instance {
         if !self.has_unsaved_data() {
             return false;
         }
+
         // A replica that has failed, as on a full disk, is reopened, and then needs a new fencing token.
         // The other nodes leave the lock to this one while it reports that its stop is blocked.
         if core::mem::take(&mut self.prerequisite_failed) {
             self.release(here);
             return true;
         }
+
         // Other databases need another fencing token, so the previous version has to save its data.
         let has_other_databases = app.definition.database != self.definition.database;
         if has_other_databases && self.health.until().is_none() {
@@ -248,6 +259,7 @@ impl Instance {
 
     fn end_stop(&mut self, here: &mut InstanceContext<'_>) {
         let Some(Stopping { record, is_planned, .. }) = self.stop.take() else { return };
+
         // A failure has a report of its own, and a removed application has no status.
         let is_notable = (record.was_killed || record.unsaved.is_some())
             && is_planned
@@ -257,6 +269,7 @@ impl Instance {
         if is_notable || is_recorded || !self.definition.database.is_empty() {
             write(is_notable.then_some(Stop { is_over: true, ..record }), here);
         }
+
         if is_planned && self.definition.mode == Mode::Singleton {
             let earlier = here
                 .view
