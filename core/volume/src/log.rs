@@ -61,9 +61,11 @@ pub(crate) struct Log {
     chain: u32,
     /// The place after the last entry, which may be in the previous generation.
     last: Place,
+    /// Invariant: `durable <= last <= end`.
     durable: Place,
-    /// The number of entries since the log was opened, and of those that are durable.
+    /// The number of entries since the log was opened.
     pub(crate) appended: u64,
+    /// The number of those that are durable. Invariant: `synced <= appended`.
     pub(crate) synced: u64,
 }
 
@@ -76,6 +78,11 @@ impl Log {
             disk.sync(file)?;
         }
         Ok(Log { end, chain: 0, last: end, durable: end, appended: 0, synced: 0 })
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        invariant!(self.durable <= self.last && self.last <= self.end, "the places are in order");
+        invariant!(self.synced <= self.appended, "only an appended entry can be durable");
     }
 
     /// Returns the size of the current generation, in bytes.

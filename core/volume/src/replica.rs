@@ -93,6 +93,7 @@ pub struct Replica {
     log: Log,
     overlay: Overlay,
     /// Each effect has the number of log entries that must be durable first.
+    /// Invariant: these numbers never decrease, and are at most `log.appended`.
     held: VecDeque<(u64, Held)>,
     device: Device,
     replacing: Replacing,
@@ -367,7 +368,25 @@ impl Replica {
         {
             self.release(io, held);
         }
+
+        self.check_invariants();
         Ok(())
+    }
+
+    /// Asserts what holds between calls. After an error nothing does, and the host drops the replica.
+    fn check_invariants(&self) {
+        self.log.check_invariants();
+        self.device.check_invariants(self.log.appended);
+        self.replacing.check_invariants();
+        self.repairs.check_invariants();
+
+        // The queue can be long, so only its ends are compared.
+        let first = self.held.front().map_or(0, |(entries, _)| *entries);
+        let last = self.held.back().map_or(0, |(entries, _)| *entries);
+        invariant!(
+            first <= last && last <= self.log.appended,
+            "effects wait in order, for entries that exist"
+        );
     }
 
     /// Starts a checkpoint if one is due, and the jobs that need the image to have every change.

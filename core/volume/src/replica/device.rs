@@ -48,15 +48,34 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Device {
+    /// Invariant: its `serial` is `sessions`, so an earlier session never becomes valid again.
     session: Option<Session>,
     sessions: u64,
     /// The checksum and the data of each block that was written since the last change.
+    /// Invariant: it is empty without a session.
     piece: BTreeMap<u32, (u64, Bytes)>,
+    /// It also counts blocks that were overwritten. Invariant: at least `ENTRY_BYTES` for each block.
     piece_bytes: usize,
     /// The number and the size of each change that may not be durable on the in-sync set.
     unreplicated: VecDeque<(u64, usize)>,
-    /// The number of log entries that flushes wait for.
+    /// The number of log entries that flushes wait for. Invariant: the log has that many.
     pub(super) flushed: u64,
+}
+
+impl Device {
+    /// `appended` is the number of the log's entries.
+    pub(super) fn check_invariants(&self, appended: u64) {
+        invariant!(
+            self.session.is_none_or(|session| session.serial == self.sessions),
+            "only the latest session is attached"
+        );
+        invariant!(
+            self.session.is_some() || self.piece.is_empty(),
+            "writes end with their session"
+        );
+        invariant!(self.piece_bytes >= self.piece.len() * ENTRY_BYTES, "every write is counted");
+        invariant!(self.flushed <= appended, "a flush waits for entries that exist");
+    }
 }
 
 /// The writes that a flush waits for.

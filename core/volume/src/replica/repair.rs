@@ -38,10 +38,11 @@ pub struct Damage {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repairs {
-    /// The checksum of each damaged block, and when it was found.
+    /// The checksum of each damaged block, and when it was found. Invariant: at most [`MAX_REPAIRS`].
     wanted: BTreeMap<u32, (u64, Time)>,
-    /// The blocks to verify once the image is whole.
+    /// The blocks to verify once the image is whole. Invariant: at most [`MAX_REPAIRS`].
     suspects: BTreeSet<u32>,
+    /// Invariant: it is set while any block is wanted.
     retry_at: Option<Time>,
     repaired: u64,
 }
@@ -49,6 +50,12 @@ pub(super) struct Repairs {
 impl Repairs {
     pub(super) fn deadline(&self) -> Option<Time> {
         self.retry_at
+    }
+
+    pub(super) fn check_invariants(&self) {
+        invariant!(self.wanted.len() <= MAX_REPAIRS::get(), "the repairs are limited");
+        invariant!(self.suspects.len() <= MAX_REPAIRS::get(), "the suspects are limited");
+        invariant!(self.wanted.is_empty() || self.retry_at.is_some(), "a repair is retried");
     }
 
     pub(super) fn suspect(&mut self, blocks: Vec<u32>) {

@@ -49,8 +49,10 @@ impl Goal {
 #[derive(Clone, Copy, Debug)]
 struct Replacement {
     goal: Goal,
-    /// Its ID, once the store has been given it.
+    /// Its ID, once the store has been given it. Invariant: the image is then partial, and is not being
+    /// rolled back.
     id: Option<u64>,
+    /// Invariant: it is set exactly while the store runs a transfer.
     deadline: Option<Time>,
 }
 
@@ -60,12 +62,15 @@ pub(super) struct Replacing {
     /// Whether the image may differ from the replica's state. It stays so after a failed transfer, for
     /// the next to continue, until something needs that state.
     pub(super) is_partial: bool,
+    /// Invariant: it implies `is_partial`.
     is_rolling_back: bool,
-    /// Whether a change was refused because the image is partial.
+    /// Whether a change was refused because the image is partial. Invariant: it implies `is_partial`.
     has_refused: bool,
     /// The index of a finished replacement, while the state machine decides about it.
+    /// Invariant: it is `None` between calls.
     offered: Option<Totals>,
     /// The index and the source's position of a finished copy from another zone, until it is adopted.
+    /// Invariant: the image is then partial, and neither a replacement nor a rollback changes it.
     copied: Option<(Totals, Position)>,
     timeouts: u32,
     /// The size of the blocks that transfers have received, in bytes.
@@ -83,6 +88,26 @@ impl Replacing {
 
     pub(super) fn deadline(&self) -> Option<Time> {
         self.current?.deadline
+    }
+
+    pub(super) fn check_invariants(&self) {
+        invariant!(self.offered.is_none(), "an offer is decided within its call");
+        invariant!(self.is_partial || !self.is_rolling_back, "only a partial image is rolled back");
+        invariant!(self.is_partial || !self.has_refused, "only a partial image refuses a change");
+
+        let may_be_adopted = self.is_partial && !self.is_rolling_back;
+        if let Some(Replacement { goal, id, deadline }) = self.current {
+            invariant!(id.is_none() || may_be_adopted, "an image that is replaced is partial");
+            let is_transferring = id.is_some() && goal.peer().is_some();
+            invariant!(
+                deadline.is_some() == is_transferring,
+                "only transfers time out, and all do"
+            );
+        }
+        invariant!(
+            self.copied.is_none() || may_be_adopted && self.current.is_none(),
+            "the image still has the copy that waits to be adopted"
+        );
     }
 
     fn patience_ms(&self) -> u64 {
