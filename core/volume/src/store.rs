@@ -35,11 +35,15 @@ pub struct Store {
     pub(crate) totals: Totals,
     /// The restore points by number. A state needs its own undo file and all later ones.
     points: BTreeMap<u64, Header>,
-    /// The writer for the newest of them.
+    /// Invariant: it writes to the newest point.
     writer: Option<Writer>,
+    /// Invariant: no point has a higher number.
     last_point: u64,
+    /// Invariant: both of its points exist, and the one that it removes is not the newest.
     merge: Option<Merge>,
+    /// Invariant: the point of each exists.
     views: BTreeMap<Reader, View>,
+    /// Invariant: each of these peers has a view.
     outgoing: BTreeMap<NodeId, Outgoing>,
     incoming: Option<Incoming>,
 }
@@ -111,7 +115,35 @@ impl Store {
             Work::Disconnected(peer) => self.end_sending(peer),
         }
 
+        if quorate_machine::invariant::IS_CHECKED {
+            self.check_invariants();
+        }
         Ok(reports.into_iter().map(Done).collect())
+    }
+
+    /// Asserts what holds between jobs.
+    fn check_invariants(&self) {
+        let newest = self.points.keys().next_back().copied();
+        invariant!(newest <= Some(self.last_point), "the number of a point is not used again");
+        invariant!(
+            self.writer.as_ref().is_none_or(|writer| Some(writer.point) == newest),
+            "overwritten blocks are saved for the newest point"
+        );
+
+        let exists = |point: u64| self.points.contains_key(&point);
+        if let Some(Merge { into, from, .. }) = &self.merge {
+            invariant!(exists(into.point) && exists(*from), "a merge has both of its points");
+            invariant!(
+                into.point < *from && Some(*from) < newest,
+                "a merge removes an inner point"
+            );
+        }
+
+        invariant!(self.views.values().all(|view| exists(view.point)), "a view keeps its point");
+        invariant!(
+            self.outgoing.keys().all(|peer| self.views.contains_key(&Reader::Peer(*peer))),
+            "a transfer keeps its view"
+        );
     }
 
     /// Returns the image's checksums for a leaf, and repairs them if they are damaged.

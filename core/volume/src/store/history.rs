@@ -19,8 +19,8 @@ quorate_machine::limit!(STEP_BYTES: u64, 1..=16_384);
 /// The removal of a restore point, whose blocks the one before it needs.
 #[derive(Clone, Debug)]
 pub(super) struct Merge {
-    into: Writer,
-    from: u64,
+    pub(super) into: Writer,
+    pub(super) from: u64,
     /// The offset of the next record of `from`.
     offset: u64,
 }
