@@ -201,9 +201,13 @@ pub enum Event {
 pub struct Activation {
     steps: Vec<Planned>,
     token: u64,
+    /// The ID of the latest operation. Invariant: no other is in progress.
     runs: u64,
+    /// Invariant: the index of its step is in `kept..steps.len()`, and a step that is being undone
+    /// [leaves](Step::leaves) state behind.
     stage: Stage,
     /// The number of steps that are not undone, from a rewind until the next deactivation.
+    /// Invariant: it is zero while down, and positive while rewound.
     kept: usize,
 }
 
@@ -479,8 +483,19 @@ impl Machine for Activation {
     }
 
     fn check(&self) {
-        if let Stage::Rising { at, .. } | Stage::Falling { at, .. } = self.stage {
+        if let Stage::Rising { at, run, .. } | Stage::Falling { at, run, .. } = self.stage {
             assert!(at < self.steps.len(), "the step index must be in range");
+            invariant!(at >= self.kept, "a kept step is neither repeated nor undone");
+            invariant!(run == self.runs, "only the latest operation is in progress");
+        }
+
+        match self.stage {
+            Stage::Down => invariant!(self.kept == 0, "a deactivation keeps no step"),
+            Stage::Rewound => invariant!(self.kept > 0, "a rewind keeps a step"),
+            Stage::Falling { at, .. } => {
+                invariant!(self.steps[at].step.leaves(), "only what leaves state is undone");
+            }
+            Stage::Rising { .. } | Stage::Up => {}
         }
     }
 }
