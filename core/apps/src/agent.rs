@@ -285,9 +285,12 @@ pub struct Agent {
     view: View,
     /// Whether the view has changed since it was last scanned for new instances.
     view_changed: bool,
+    /// Invariant: none is finished.
     instances: SortedMap<Name, Instance>,
     /// The hooks of stopped applications, which may still owe an `after_move`.
+    /// Invariant: none of these applications has an instance.
     paused_hooks: SortedMap<Name, HookRunner>,
+    /// Invariant: it is set exactly if an application is defined and the node is not `stopping`.
     takes_part: bool,
     stopping: bool,
     placing: Option<PlacerState>,
@@ -297,7 +300,7 @@ pub struct Agent {
 struct PlacerState {
     token: u64,
     pace: Pace,
-    /// Table writes that have been requested but not yet confirmed.
+    /// Table writes that have been requested but not yet confirmed. Invariant: the map is not empty.
     pending_tables: Option<BTreeMap<Name, Option<Table>>>,
     /// Whether anything has changed since the last plan.
     needs_plan: bool,
@@ -489,6 +492,21 @@ impl Agent {
         }
     }
 
+    /// Asserts what holds between steps.
+    fn check_invariants(&self) {
+        let has_work = !self.stopping && !self.view.apps.is_empty();
+        invariant!(self.takes_part == has_work, "the node takes part while it has work");
+
+        let pending = self.placing.as_ref().and_then(|placing| placing.pending_tables.as_ref());
+        invariant!(pending.is_none_or(|tables| !tables.is_empty()), "an empty plan is not written");
+
+        for (name, instance) in &self.instances {
+            invariant!(!instance.is_finished(), "a finished instance is dropped");
+            invariant!(!self.paused_hooks.contains_key(name), "an instance takes its hooks back");
+            instance.check_invariants();
+        }
+    }
+
     /// Plans the placement, if this node is the placer and something has changed or a timer is due.
     fn place(&mut self, cx: Cx, out: &mut VecDeque<Event>) {
         let now = cx.now;
@@ -535,6 +553,9 @@ impl Machine for Agent {
 
         self.reconcile(cx, &mut out);
         self.place(cx, &mut out);
+        if quorate_machine::invariant::IS_CHECKED {
+            self.check_invariants();
+        }
 
         out.into_iter().for_each(|event| fx.emit(event));
     }

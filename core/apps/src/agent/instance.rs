@@ -42,8 +42,10 @@ mod stop;
 pub(crate) struct Instance {
     activation: Activation,
     health: Health,
+    /// Invariant: the node waits for the lock, or releases it, only while the activation is down.
     lock: LockState,
     /// The application's mode when the node campaigned. Each mode uses a different lock, or none.
+    /// Invariant: it is not [`Mode::Pool`], unless `lock` is `Aside`.
     campaign_mode: Mode,
     /// The databases for which the node campaigns.
     known_databases: BTreeMap<Name, Database>,
@@ -56,16 +58,17 @@ pub(crate) struct Instance {
     is_spare: bool,
     /// The time in which a deploy requires the program to be ready, if that is not `start_within`.
     ready_within: Option<Span>,
-    /// The ID of the operation that started the program.
+    /// The ID of the operation that started the program. Invariant: 0 while the activation is down.
     program_run: u64,
     /// The ID of the operation that last started a stack's services.
     services_run: u64,
-    /// Whether they have failed since.
+    /// Whether they have failed since. Invariant: false while the activation is down.
     have_services_failed: bool,
     services: Vec<Status>,
-    /// The ID of the operation that assigned the virtual IP.
+    /// The ID of the operation that assigned the virtual IP. Invariant: 0 while the activation is down.
     address_run: u64,
     /// The failure that caused the deactivation in progress, if any.
+    /// Invariant: `None` while the activation is down.
     failure: Option<String>,
     /// The reason for the most recent failure.
     last_failure: String,
@@ -73,7 +76,7 @@ pub(crate) struct Instance {
     failure_expires: Option<Time>,
     /// Why the last health check of the current program failed, if it did.
     check_error: Option<String>,
-    /// When the ready program will count as stable.
+    /// When the ready program will count as stable. Invariant: `None` while the activation is down.
     probation: Option<Time>,
     /// The newest build that was seen to fail, and the node on which it did.
     suspect: Option<(u64, NodeId)>,
@@ -159,6 +162,32 @@ impl Instance {
     pub(crate) fn is_finished(&self) -> bool {
         let is_aside = self.activation.is_down() && self.lock == LockState::Aside;
         is_aside && self.report.is_none() && !self.gave_up_on_build && self.defers_until.is_none()
+    }
+
+    /// Asserts what holds between the agent's steps.
+    pub(super) fn check_invariants(&self) {
+        self.activation.check();
+        invariant!(
+            self.lock == LockState::Aside || self.campaign_mode != Mode::Pool,
+            "a pool has no lock"
+        );
+
+        if self.activation.is_down() {
+            invariant!(self.program_run == 0, "the exit of an earlier program is ignored");
+            invariant!(self.address_run == 0, "the loss of an earlier address is ignored");
+            invariant!(self.failure.is_none(), "a failure is counted when its run ends");
+            invariant!(!self.have_services_failed, "failed services end with their program");
+            invariant!(self.probation.is_none(), "a probation ends with its program");
+        } else {
+            // A pool's instance and a spare run without the lock.
+            invariant!(
+                matches!(
+                    self.lock,
+                    LockState::Holder { .. } | LockState::Ending { .. } | LockState::Aside
+                ),
+                "a node neither waits for the lock nor releases it while its program may run"
+            );
+        }
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
