@@ -73,6 +73,7 @@ pub enum Staged {
 /// Carries out the deploys of one application.
 #[derive(Clone, Debug, Default)]
 pub struct Deployer {
+    /// Invariant: after each decision, it belongs to the active deploy, which is still fetching.
     fetch: Option<Fetch>,
     watch: Option<Watch>,
 }
@@ -80,6 +81,7 @@ pub struct Deployer {
 #[derive(Clone, Debug)]
 struct Fetch {
     number: u64,
+    /// Invariant: it has a node.
     results: BTreeMap<NodeId, Option<Staged>>,
     /// When the last result arrived.
     ended: Option<Time>,
@@ -95,6 +97,7 @@ struct Watch {
     /// The first failure, and when it was seen. Its report disappears if the instance is moved.
     failure: Option<(Cause, Time)>,
     /// The number of failures that each node had when a build that was already running came under watch.
+    /// Invariant: it is empty in a trial.
     earlier_failures: Vec<(NodeId, u32)>,
     /// Since when no instance has been running, or even starting.
     down: Option<Time>,
@@ -151,6 +154,29 @@ impl Deployer {
 
     /// Returns the next action. It may be repeated with the same or a later view.
     pub fn next(&mut self, at: &Moment<'_>) -> Next {
+        let next = self.decide(at);
+        self.check_invariants(at);
+        next
+    }
+
+    /// Asserts what holds after a decision, whatever the registry contains.
+    fn check_invariants(&self, at: &Moment<'_>) {
+        if let Some(fetch) = &self.fetch {
+            let is_its_deploy =
+                |deploy: &Deploy| deploy.number == fetch.number && deploy.phase == Phase::Fetching;
+            invariant!(
+                at.view.active_deploy(at.name).is_some_and(is_its_deploy),
+                "the results of one deploy never count for another"
+            );
+            invariant!(!fetch.results.is_empty(), "some node fetches the version");
+        }
+
+        if let Some(Watch { subject: (Stage::Trial, _), earlier_failures, .. }) = &self.watch {
+            invariant!(earlier_failures.is_empty(), "a trial excuses no failure");
+        }
+    }
+
+    fn decide(&mut self, at: &Moment<'_>) -> Next {
         let deploy = at.view.active_deploy(at.name);
         let is_fetching =
             |number| deploy.is_some_and(|it| it.number == number && it.phase == Phase::Fetching);
