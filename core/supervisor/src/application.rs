@@ -55,10 +55,13 @@ pub(crate) struct Application {
     /// The deadline that the host was last given.
     deadline: Option<Time>,
     pub(crate) databases: Option<Databases>,
+    /// Invariant: the `databases` are open while there is one.
     step: Option<DatabaseStep>,
+    /// Invariant: the `databases` are open while there is one.
     program: Option<Program>,
     /// Whether the last program had a `max_lag`.
     may_lag: bool,
+    /// Invariant: the `election`, and so the lock, is kept while the files are being detached.
     leaving: Option<Leaving>,
     /// The tickets of a ring's writes, with the runs that requested them.
     ring_writes: Vec<(u64, u64)>,
@@ -73,6 +76,7 @@ struct DatabaseStep {
     run: u64,
     /// The operations that remain, starting with the one in progress.
     operations: VecDeque<(Name, Operation)>,
+    /// Invariant: it belongs to the first of the `operations`, so there is one.
     ticket: Option<u64>,
     purpose: Purpose,
 }
@@ -137,6 +141,27 @@ impl Application {
     /// Returns whether the registry has yet to learn how a stop ended.
     pub(crate) fn is_recording_a_stop(&self) -> bool {
         !self.stops.is_idle()
+    }
+
+    /// Asserts what holds between polls.
+    pub(crate) fn check_invariants(&self) {
+        let is_open = self.databases.is_some();
+        invariant!(is_open || self.program.is_none(), "the databases outlast their program");
+        if let Some(step) = &self.step {
+            invariant!(is_open, "a step ends when its databases are closed");
+            invariant!(
+                step.ticket.is_none() || !step.operations.is_empty(),
+                "an operation is listed until it has ended"
+            );
+        }
+
+        match &self.election {
+            Some(election) => election.check_invariants(),
+            None => invariant!(
+                !matches!(self.leaving, Some(Leaving::Detaching { .. })),
+                "the files are detached before the lock is released"
+            ),
+        }
     }
 
     /// Observes a command on its way to the agent.

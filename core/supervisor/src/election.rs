@@ -50,18 +50,23 @@ pub(crate) struct Conditions {
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     campaign: Campaign,
+    /// Invariant: there is one from the grant of the lock until [`Phase::Ending`].
     candidate: Option<Candidate>,
     phase: Phase,
     /// Whether the lease is left to expire. The lock is released only once the program has exited,
     /// and one that waits for a hung disk cannot even be killed.
+    /// Invariant: it implies a `deadline`.
     is_yielding: bool,
     deferral: Deferral,
+    /// Invariant: it implies a `deadline`.
     overtime: Option<Overtime>,
     /// The read of the application's stops, which precedes [`Phase::Reading`].
+    /// Invariant: the phase stays [`Phase::Waiting`] meanwhile, unless the election ends.
     stops: Option<List>,
     /// The last status that the agent was given.
     reported: Option<Office>,
     /// The time until which the program may run.
+    /// Invariant: it is set in [`Phase::Holding`], and in no earlier phase.
     pub(crate) deadline: Option<Time>,
 }
 
@@ -100,6 +105,30 @@ impl Election {
             reported: None,
             deadline: None,
         }
+    }
+
+    /// Asserts what holds between polls.
+    pub(crate) fn check_invariants(&self) {
+        let has_won = self.deadline.is_some();
+        invariant!(has_won || !self.is_yielding, "only a holder yields");
+        invariant!(has_won || self.overtime.is_none(), "only a holder gets overtime");
+
+        // The agent may end an election in any phase.
+        if matches!(self.phase, Phase::Ending) {
+            return;
+        }
+        invariant!(
+            has_won == matches!(self.phase, Phase::Holding),
+            "the program may run exactly while the lock is held"
+        );
+        invariant!(
+            self.candidate.is_some() || matches!(self.phase, Phase::Campaigning(_)),
+            "a granted lock has its candidate"
+        );
+        invariant!(
+            self.stops.is_none() || matches!(self.phase, Phase::Waiting { .. }),
+            "the stops are read before the application"
+        );
     }
 
     /// Returns the lease under which the lock is held.

@@ -64,15 +64,17 @@ pub struct Supervisor {
     presence: Session,
     publications: Vec<(u64, Vec<String>, Time)>,
     applications: SortedMap<Name, (Port, Application)>,
+    /// Invariant: it has one entry for each of the `applications`.
     decoded: SortedMap<Name, Decoded>,
     view_version: u64,
-    /// The application that owns each range of tickets.
+    /// The application that owns each range of tickets. Invariant: none has more than one.
     ranges: SortedMap<u64, Name>,
     last_range: u64,
     cluster: Option<ClusterId>,
     cluster_size: Option<usize>,
     addresses: BTreeMap<NodeId, String>,
     shutdown: Option<Shutdown>,
+    /// Invariant: it implies a `shutdown`.
     is_forced: bool,
     /// When the last successful renewal or report is too old to show that there is a quorum.
     trusts_view_until: Time,
@@ -204,6 +206,7 @@ impl Supervisor {
             }
         });
         events.extend(port.take_calls().into_iter().map(Event::Call));
+        application.check_invariants();
 
         if application.is_idle() && view.app(name).is_none() {
             self.applications.remove(name);
@@ -387,6 +390,17 @@ impl Supervisor {
         }
     }
 
+    /// Asserts what holds between steps. Each application is checked when it has been polled.
+    fn check_invariants(&self) {
+        let count = self.applications.len();
+        invariant!(
+            self.decoded.len() == count,
+            "decoded records come and go with their application"
+        );
+        invariant!(self.ranges.len() <= count, "a range of tickets goes with its application");
+        invariant!(self.shutdown.is_some() || !self.is_forced, "only a shutdown is forced");
+    }
+
     /// Returns the applications of which this node has open replicas.
     fn replicated(&self) -> impl Iterator<Item = &Name> {
         let open = self.applications.iter().filter(|(_, (_, it))| it.databases.is_some());
@@ -498,6 +512,7 @@ impl Machine for Supervisor {
             }
         }
 
+        self.check_invariants();
         step.events.drain(..).for_each(|event| fx.emit(event));
     }
 
