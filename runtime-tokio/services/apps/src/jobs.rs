@@ -1,7 +1,6 @@
 //! The host of an application's [jobs](quorate_core::procedures::jobs) and of its
 //! [release command](quorate_core::procedures::release).
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -15,7 +14,6 @@ use quorate_core::procedures::jobs::{Worker, schedule};
 #[doc(hidden)]
 pub use quorate_core::procedures::release::release_version;
 use quorate_core::procedures::release::{Failure, HeldProgram, Release};
-use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep, timeout};
@@ -211,9 +209,7 @@ impl HeldProgram for Held<'_> {
 
     async fn replicate(&self) -> Result<(), ReleaseError> {
         for database in self.databases {
-            if !database.is_volume() {
-                database.commit(&Mutex::new(Lag::new(0))).await.map_err(ReleaseError::Replicas)?;
-            }
+            database.capture_commits().await.map_err(ReleaseError::Replicas)?;
         }
         Ok(())
     }

@@ -11,7 +11,6 @@ use quorate_core::replication::{Command, InSync, Registered};
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
-use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -64,17 +63,9 @@ impl BackgroundTasks<'_> {
         std::future::pending::<()>().await;
     }
 
-    /// Returns the address of a peer's replica endpoint.
-    async fn address(&self, peer: NodeId) -> Option<String> {
-        let contacts = self.node_context.node.contacts().await.ok()?;
-        let contact = contacts.into_iter().find(|contact| contact.node == peer)?;
-        Some(format!("{}/{}", contact.address, self.room))
-    }
-
     /// Fetches pages from a peer whenever the state machine requests it.
     pub(super) async fn fetch(&self, mut progress: watch::Receiver<ReplicaProgress>) {
-        let streams =
-            Streams::new(self.node_context.identity.clone(), self.node_context.rooms.clone());
+        let streams = self.node_context.streams();
         let mut last = None;
         let mut patience = FIRST_PATIENCE;
         loop {
@@ -85,7 +76,7 @@ impl BackgroundTasks<'_> {
             last = Some((ticket, from));
             let report = |copying: String| self.found.send_modify(|found| found.copying = copying);
             let bring = async {
-                let address = self.address(from).await;
+                let address = self.node_context.address_of(from, self.room).await;
                 let address =
                     address.ok_or_else(|| io::Error::other("the peer has no known address"))?;
                 let pages = run_job(self.jobs, Job::Pages).await.map_err(io::Error::other)?;
@@ -133,8 +124,7 @@ impl BackgroundTasks<'_> {
 
     /// Serves page requests from peers. A peer's request replaces its previous one.
     pub(super) async fn serve_pages(&self) {
-        let streams =
-            Streams::new(self.node_context.identity.clone(), self.node_context.rooms.clone());
+        let streams = self.node_context.streams();
         let mut incoming = streams.listen(&format!("{}-pages", self.room));
         let mut transfers = SortedMap::new();
         while let Some((peer, stream)) = incoming.next().await {
@@ -154,7 +144,8 @@ impl BackgroundTasks<'_> {
 
     /// Maintains the connections to the other replicas.
     pub(super) async fn maintain_connections(&self) {
-        let (mut context, mut met) = (self.context.clone(), SortedMap::<NodeId, String>::new());
+        let mut context = self.context.clone();
+        let mut dialled = SortedMap::<NodeId, String>::new();
         if !self.failed.is_empty() {
             // Connect only once the file has been read. Otherwise commits would wait for a replica
             // that keeps failing.
@@ -165,11 +156,11 @@ impl BackgroundTasks<'_> {
             let peers = context.borrow_and_update().others.peers.clone();
             let mut now = SortedMap::new();
             for peer in &peers {
-                if let Some(address) = self.address(*peer).await {
+                if let Some(address) = self.node_context.address_of(*peer, self.room).await {
                     now.insert(*peer, address);
                 }
             }
-            let before = std::mem::replace(&mut met, now.clone());
+            let before = std::mem::replace(&mut dialled, now.clone());
             let align = move |edge: &mut ReplicaEdge, actions: &mut Actions<'_, ReplicaMachine>| {
                 for removed in edge.peers.difference(&peers) {
                     actions.undial(*removed);

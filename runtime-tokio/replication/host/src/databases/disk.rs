@@ -189,7 +189,8 @@ impl DatabaseDisk {
     /// Applies a change to the replica, and returns the number of its last transaction.
     fn write_pages(&mut self, change: impl io::Read) -> Result<u64> {
         let header = self.replica_mut().apply(change).map_err(|error| self.note_damage(error))?;
-        (self.written, self.is_dirty) = (stamp(&self.path), true);
+        self.written = stamp(&self.path);
+        self.is_dirty = true;
         Ok(header.last)
     }
 

@@ -57,10 +57,14 @@ impl FileThread {
         mark: Option<AppliedMark>,
         jobs: &Receiver<Job>,
     ) -> Result<()> {
-        let (started_at, mut polled_at) = (Instant::now(), Instant::now());
+        let started_at = Instant::now();
+        let mut polled_at = Instant::now();
         let quarantined = quarantine::all(&self.disk.path).pop();
         self.found.send_modify(|found| found.quarantined = quarantined);
-        let (mut first, waiting) = (None, Arc::clone(&self.waiting));
+
+        // The records from the log are at the head of the queue. `first` is the job that follows them.
+        let mut first = None;
+        let waiting = Arc::clone(&self.waiting);
         let dequeue = |record: &Record| waiting.fetch_sub(body_bytes(record), Ordering::Relaxed);
         let redo = jobs.try_iter().map_while(|job| match job {
             Job::Record { position, record, redo: true } => {

@@ -23,7 +23,7 @@ use quorate_database::{Folder, Gathered, Past, Retention};
 use quorate_platform::clock::boot_ns;
 use quorate_platform::fs;
 use quorate_runtime_tokio::host::wall;
-use quorate_runtime_tokio::node::cluster::{Cluster, Read};
+use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Read};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -35,7 +35,8 @@ use super::errors::{DatabaseError, Result};
 use super::host::ReplicaEdge;
 use super::job::Job;
 use super::pages::disk_space;
-use super::{Database, blocking, mark, run_job};
+use super::replica::{LocalReplica, is_listed};
+use super::{Database, DatabaseSpec, NodeContext, blocking, mark, run_job, with_kind};
 
 /// Interval at which the history is compacted and expired states are removed.
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
@@ -94,6 +95,16 @@ fn open(path: &Path) -> Result<Past> {
     Ok(past)
 }
 
+/// Returns the time of the restore point that a release needs on this node, which compaction must keep.
+pub(super) async fn release_point_ms(
+    NodeContext { node, .. }: &NodeContext,
+    spec: &DatabaseSpec,
+) -> Result<Option<u64>, ClusterError> {
+    let (_, item) = node.cluster().get(release_key(&spec.app), Read::Local).await?;
+    let releases = item.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
+    Ok(releases.and_then(|all| all.exact_ms(node.id())))
+}
+
 /// The callers that wait for a state to be recorded now, each with the history's directory.
 pub(crate) type Requests =
     watch::Sender<Vec<(PathBuf, oneshot::Sender<Result<(), Arc<DatabaseError>>>)>>;
@@ -104,10 +115,7 @@ impl Database {
         if self.spec.retention.is_zero() {
             return Ok(());
         }
-        if self.is_volume() {
-            return Ok(self.volume()?.record_point_now().await?);
-        }
-        request_restore_point(&self.node_context.restore_points, &self.spec.history_dir).await
+        with_kind!(self.spec, Kind => Kind::record_restore_point(self).await)
     }
 }
 
@@ -141,8 +149,12 @@ impl BackgroundTasks<'_> {
         if self.spec.retention.is_zero() {
             return pending().await;
         }
-        let (mut past, mut recorder, mut last) = (None, Recorder::default(), String::new());
-        let mut tidied = Instant::now();
+
+        // `None` until the history has been opened, and after a failure, which may have left it half written.
+        let mut past = None;
+        let mut recorder = Recorder::default();
+        let mut last_error = String::new();
+        let mut compacted_at = Instant::now();
         let damage = self.spec.history_damage(self.node_context);
         let requests = &self.node_context.restore_points;
         let is_ours = |(directory, _): &(PathBuf, _)| *directory == self.spec.history_dir;
@@ -159,33 +171,39 @@ impl BackgroundTasks<'_> {
             };
             let done = async {
                 if !damage.unrepaired().is_empty() {
-                    (past, recorder) = (None, Recorder::default());
+                    past = None;
+                    recorder = Recorder::default();
                     let (path, damage) = (self.spec.history_dir.clone(), damage.clone());
                     blocking(move || repair(&path, &damage)).await?;
                 }
                 if past.is_none() || recorder.needs_state(position) {
                     self.record_state(&mut past).await?;
                 }
-                let (now, state) = (Time(boot_ns() / 1_000), past.as_ref().map_or(0, Past::last));
+                let now = Time(boot_ns() / 1_000);
+                let state = past.as_ref().map_or(0, Past::last);
                 self.confirm(recorder.check(now, wall(), state, position)).await
             };
             let result = done.await.map_err(Arc::new);
             // The caller may have been cancelled.
             waiting.drain(..).for_each(|(_, reply)| drop(reply.send(result.clone())));
             match result {
-                Ok(()) => last.clear(),
+                Ok(()) => last_error.clear(),
                 Err(error) => {
                     let why = error.to_string();
-                    if why != last {
+                    if why != last_error {
                         let file = self.spec.path.display();
                         warn!(%file, why, "cannot record the database's history");
                     }
-                    (past, recorder, last) = (None, Recorder::default(), why);
+                    last_error = why;
+
+                    // The next round starts from what is on the disk.
+                    past = None;
+                    recorder = Recorder::default();
                 }
             }
-            if tidied.elapsed() >= COMPACT_INTERVAL {
-                tidied = Instant::now();
-                self.compact_history(cluster, &mut past).await;
+            if compacted_at.elapsed() >= COMPACT_INTERVAL {
+                compacted_at = Instant::now();
+                self.compact_history(&mut past).await;
             }
             let requested =
                 async { drop(requests.subscribe().wait_for(|all| all.iter().any(is_ours)).await) };
@@ -201,13 +219,11 @@ impl BackgroundTasks<'_> {
     async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
         let me = self.node_context.node.id();
         let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
-            let entry = machine.replication().registered().in_sync.as_ref();
-            let counts = entry.is_some_and(|entry| entry.members.contains(&me));
             // The disk is needed for the first replicas, which the program is waiting for.
             let is_seeding = machine.replication().writes_under().is_some()
                 && !machine.is_attached()
                 && machine.replication().ready_copies() < machine.replication().required_copies();
-            (counts && !is_seeding && !machine.replication().is_lost())
+            (is_listed(machine, me) && !is_seeding && !machine.replication().is_lost())
                 .then(|| machine.replication().stand().position)
         };
         let position = || async {
@@ -234,13 +250,16 @@ impl BackgroundTasks<'_> {
     /// Adds the changed pages to the history as a new state.
     async fn record_state(&self, past: &mut Option<Past>) -> Result<()> {
         let path = self.spec.history_dir.clone();
-        let (before, now) = (past.take(), run_job(self.jobs, Job::Sums).await?);
-        let (database, scratch_path) = (self.spec.path.clone(), self.spec.folder.join("past.tmp"));
+        let before = past.take();
+        let sums = run_job(self.jobs, Job::Sums).await?;
+
+        let database = self.spec.path.clone();
+        let scratch_path = self.spec.folder.join("past.tmp");
         let gather = move || {
             let past = before.map_or_else(|| open(&path), Ok)?;
             let theirs = past.pages();
             // The pages are written twice: to a temporary file, and to the history.
-            let size = 2 * theirs.lacks(&now);
+            let size = 2 * theirs.lacks(&sums);
             let (free, all) = disk_space(&database).unwrap_or((u64::MAX, 0));
             let reserve = reserve(all, fs::metadata(&database)?.len());
             if free < size + reserve {
@@ -248,7 +267,7 @@ impl BackgroundTasks<'_> {
             }
             let gathered = fs::create(&scratch_path).and_then(|file| {
                 fs::remove_file(&scratch_path)?;
-                Gathered::among(&database, theirs, Some(&now), file)
+                Gathered::among(&database, theirs, Some(&sums), file)
             });
             Ok((past, gathered?))
         };
@@ -260,14 +279,9 @@ impl BackgroundTasks<'_> {
         Ok(())
     }
 
-    async fn compact_history(&self, cluster: &Cluster, past: &mut Option<Past>) {
-        let Ok((_, releases)) = cluster.get(release_key(&self.spec.app), Read::Local).await else {
-            return;
-        };
-        let releases =
-            releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
-        let release_ms =
-            releases.and_then(|all| all.exact_ms(self.node_context.node.id())).unwrap_or(0);
+    async fn compact_history(&self, past: &mut Option<Past>) {
+        let Ok(release_ms) = release_point_ms(self.node_context, self.spec).await else { return };
+        let release_ms = release_ms.unwrap_or(0);
         let Some(now) = past.take() else { return };
         let keep = self.spec.retention;
         let day = Duration::from_secs(24 * 3_600);

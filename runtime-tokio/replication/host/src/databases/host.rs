@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tracing::info;
 
 use super::job::Job;
+use super::replica::publish_status;
 
 /// Maximum total size of the changes waiting to be applied, in bytes. Above it the replica is
 /// reopened and replays its log.
@@ -97,17 +98,9 @@ impl ReplicaEdge {
         self.publish();
     }
 
-    /// Updates the published status, unless it belongs to another opening: a host outlives the
-    /// failure of its replica for a moment.
     pub(super) fn publish(&self) {
         let now = Status::of(self.opening, &self.progress.borrow(), &self.file);
-        self.status.send_if_modified(|status| match status {
-            Some(status) if status.opening == now.opening && *status != now => {
-                *status = now;
-                true
-            }
-            _ => false,
-        });
+        publish_status(&self.status, now);
     }
 }
 

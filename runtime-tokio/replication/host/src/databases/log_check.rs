@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_core::replication::Record;
 use quorate_core::replication::local::LogCondition;
@@ -11,9 +12,11 @@ use quorate_runtime_tokio::net::frame::decode;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::RETRY;
 use super::damage::is_damage;
 use super::errors::Result;
+
+/// Interval between attempts to open a log that is locked.
+const LOCK_POLL: Duration = Duration::from_millis(200);
 
 const MISSING: &str = "it is missing or empty";
 
@@ -26,7 +29,7 @@ pub(super) async fn open_log<T: Send + 'static>(
         let folder = folder.to_owned();
         // A disk that hangs must not block the runtime's threads.
         match spawn_blocking(move || open(&folder)).await {
-            Ok(Err(StorageError::Locked { .. })) => sleep(RETRY).await,
+            Ok(Err(StorageError::Locked { .. })) => sleep(LOCK_POLL).await,
             opened => return Ok(opened??),
         }
     }

@@ -5,6 +5,7 @@
 //! These modules execute the decisions:
 //!
 //! - `all`: the set of replicas that are open on this node; `serve`: the task that keeps one open.
+//! - `replica`: the trait of both kinds of replica, which `sqlite` and `volume` implement.
 //! - `host`: the machine's records and events. Each replica has its own host, record log, and
 //!   endpoint behind the node's listener.
 //! - `file`: the database file, accessed only by a dedicated thread; `disk`, `record`, `mark`: the
@@ -50,11 +51,13 @@ pub mod pending_restore;
 mod probe;
 mod quarantine;
 mod record;
+mod replica;
 mod report;
 pub mod restore;
 pub mod scrub;
 mod serve;
 pub mod snapshot;
+mod sqlite;
 mod staged;
 pub mod volume;
 
@@ -70,23 +73,20 @@ use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::replication::Registered;
-use quorate_core::replication::local::{
-    Lag, Operation, ReplicaMachine, ReplicaProgress, Status, Step, Wait,
-};
+use quorate_core::replication::local::{Lag, Operation, ReplicaProgress, Status, Wait};
 use quorate_platform::clock::boot_ns;
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::storage::Probe;
-use quorate_runtime_tokio::host::handle::{Handle, Stopped};
+use quorate_runtime_tokio::host::handle::Handle;
 use quorate_runtime_tokio::net::rooms::Rooms;
-use quorate_runtime_tokio::net::streams::Stream;
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::net::tls::Identity;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
 use quorate_runtime_tokio::task;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use all::Context;
 pub use all::Databases;
@@ -96,11 +96,22 @@ use errors::{DatabaseError, Result};
 use host::ReplicaEdge;
 use job::{Job, Reply};
 use pending_restore::PendingRestore;
-use serve::ReplicaTask;
+use replica::LocalReplica;
 pub(crate) use serve::until_closed;
 
-/// Delay before a failed operation is retried.
-const RETRY: Duration = Duration::from_millis(200);
+/// Evaluates `$body` with `$kind` as the [`LocalReplica`] that a [`DatabaseSpec`] describes.
+macro_rules! with_kind {
+    ($spec:expr, $kind:ident => $body:expr) => {
+        if $spec.is_volume {
+            type $kind = $crate::databases::volume::OpenVolume;
+            $body
+        } else {
+            type $kind = $crate::databases::OpenReplica;
+            $body
+        }
+    };
+}
+use with_kind;
 
 /// The node's resources that databases use.
 #[derive(Clone, Debug)]
@@ -121,6 +132,19 @@ pub struct NodeContext {
     pub closed_pass: Arc<std::sync::Mutex<scrub::ClosedPass>>,
     pub closed_history_pass: scrub::HistoryPass,
     pub extracted_pass: scrub::ExtractedPass,
+}
+
+impl NodeContext {
+    fn streams(&self) -> Streams {
+        Streams::new(self.identity.clone(), self.rooms.clone())
+    }
+
+    /// Returns the address of the endpoint `room` on another node.
+    async fn address_of(&self, peer: NodeId, room: &str) -> Option<String> {
+        let contacts = self.node.contacts().await.ok()?;
+        let contact = contacts.into_iter().find(|contact| contact.node == peer)?;
+        Some(format!("{}/{room}", contact.address))
+    }
 }
 
 /// Identifies a database, with its settings and its paths on this node.
@@ -176,6 +200,11 @@ impl DatabaseSpec {
         node_context.damage.reporter(&self.app, &self.history_dir)
     }
 
+    /// What a container has cached of the present data must not meet the restored one.
+    fn discard_containers(&self, node_context: &NodeContext) {
+        quorate_programs::backend::kept::discard(&node_context.folder.join(self.app.as_str()));
+    }
+
     /// Returns the registry key of the in-sync set.
     fn key(&self) -> String {
         Key::Database(self.app.clone(), self.name.clone()).text()
@@ -187,7 +216,7 @@ impl DatabaseSpec {
     }
 }
 
-/// The handles of an open replica.
+/// The handles of an SQLite database's open replica.
 #[derive(Clone, Debug)]
 struct OpenReplica {
     handle: Handle<ReplicaEdge>,
@@ -222,6 +251,23 @@ pub struct Database {
     history_pass: scrub::HistoryPass,
     /// For a file archive, the way to the watchdog that replicates its directories.
     watchdog: watch::Sender<Option<tokio::sync::mpsc::Sender<scrub::DirectoryCheck>>>,
+}
+
+/// The task that keeps a replica open, with its ends of the channels to a [`Database`].
+struct ReplicaTask {
+    node_context: NodeContext,
+    spec: Arc<DatabaseSpec>,
+    /// `None` while the replica is being opened; an error after it has failed.
+    open: watch::Sender<Option<Result<Open, Arc<DatabaseError>>>>,
+    /// Invariant: only the task sets it to `None` or changes its `opening`. Others update it through
+    /// [`replica::publish_status`].
+    status: watch::Sender<Option<Status>>,
+    registered: watch::Receiver<Option<Registered>>,
+    context: watch::Receiver<Context>,
+    /// Closes when the last handle is dropped.
+    handles: watch::Receiver<()>,
+    /// Publishes the replica's report. `None` for a replica that is opened only to be read.
+    notes: Option<EphemeralKeys>,
 }
 
 impl PartialEq for Database {
@@ -309,7 +355,9 @@ impl Database {
         spec: DatabaseSpec,
         context: Context,
     ) -> (Database, ReplicaTask) {
-        let (open, status) = (watch::Sender::new(None), watch::Sender::new(None));
+        let open = watch::Sender::new(None);
+        let status = watch::Sender::new(None);
+
         let database = Database {
             node_context: node_context.clone(),
             spec: Arc::new(spec),
@@ -322,21 +370,18 @@ impl Database {
             history_pass: Arc::default(),
             watchdog: watch::Sender::new(None),
         };
-        let (context, handles) = (database.context.subscribe(), database.handles.subscribe());
-        let (spec, registered) = (Arc::clone(&database.spec), database.registered.subscribe());
-        (
-            database,
-            ReplicaTask {
-                node_context,
-                spec,
-                open,
-                status,
-                registered,
-                context,
-                handles,
-                notes: None,
-            },
-        )
+
+        let task = ReplicaTask {
+            node_context,
+            spec: Arc::clone(&database.spec),
+            open,
+            status,
+            registered: database.registered.subscribe(),
+            context: database.context.subscribe(),
+            handles: database.handles.subscribe(),
+            notes: None,
+        };
+        (database, task)
     }
 
     fn open(
@@ -348,6 +393,12 @@ impl Database {
         let (database, server) = Database::new(node_context, spec, context);
         task::spawn(ReplicaTask { notes, ..server }.run());
         database
+    }
+
+    /// Opens the replica of a stopped application, without a report, until the new handle is dropped.
+    fn open_stopped(&self) -> Database {
+        let context = Context { stopped: true, ..Context::default() };
+        Database::open(self.node_context.clone(), (*self.spec).clone(), context, None)
     }
 
     /// Returns the replica in `open` that matches the definition, or else a handle to the closed
@@ -390,18 +441,10 @@ impl Database {
         directories.chain(files).collect()
     }
 
-    /// Waits until the replica has been opened. It is reopened after a change of the definition,
-    /// for example.
-    async fn opened(&self) -> Result<OpenReplica> {
+    /// Waits until the replica has been opened, or that has failed. It is reopened after a change of the
+    /// definition, for example.
+    async fn until_opened(&self) {
         let _ = self.open.clone().wait_for(Option::is_some).await;
-        self.now()
-    }
-
-    fn now(&self) -> Result<OpenReplica> {
-        match self.open.borrow().clone().transpose()? {
-            Some(Open::Database(open)) => Ok(open),
-            _ => Err(DatabaseError::NotOpen(self.path().to_owned())),
-        }
     }
 
     /// Returns the last transaction ID and page checksum of each replica, if all are trusted.
@@ -409,12 +452,9 @@ impl Database {
         let mut positions = Positions::new();
         for database in databases {
             let me = database.node_context.node.id();
-            let query =
-                move |machine: &ReplicaMachine, _: &mut ReplicaEdge| machine.in_sync_position(me);
-            let position = match database.is_volume() {
-                true => database.volume().ok()?.in_sync_position().await?,
-                false => database.now().ok()?.handle.query(query).await.ok()??,
-            };
+            let position = with_kind!(database.spec, Kind => {
+                Kind::of(database).ok()?.in_sync_position(me).await.ok()??
+            });
             positions.insert(database.name().clone(), (position.txid, position.checksum));
         }
         Some(positions).filter(|positions| !positions.is_empty())
@@ -422,23 +462,12 @@ impl Database {
 
     /// Sends another zone the pages that differ from its own.
     pub(crate) async fn send_pages(&self, stream: Stream) -> io::Result<()> {
-        if self.is_volume() {
-            self.volume().map_err(io::Error::other)?.serve_zone(stream).await;
-            return Ok(());
-        }
-        let OpenReplica { jobs, .. } = self.now().map_err(io::Error::other)?;
-        pages::serve(stream, &jobs, &self.spec.folder, self.path()).await
+        with_kind!(self.spec, Kind => Kind::send_to_zone(self, stream).await)
     }
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
     pub async fn perform(&self, operation: Operation) -> Result<()> {
-        if !self.is_volume() {
-            return self.perform_with(operation, |wait| wait).await;
-        }
-        if operation.waits_until_open() {
-            let _ = self.open.clone().wait_for(Option::is_some).await;
-        }
-        Ok(self.volume()?.perform(operation, &self.pending_restore).await?)
+        with_kind!(self.spec, Kind => replica::perform::<Kind>(self, operation, |wait| wait).await)
     }
 
     /// Waits until the in-sync replicas have every change that this primary has now.
@@ -447,73 +476,25 @@ impl Database {
     ///
     /// Fails if the replica is not the primary, or stops being it.
     pub async fn replicated(&self) -> Result<(), String> {
-        Ok(self.until_replicated().await?)
-    }
-
-    async fn until_replicated(&self) -> Result<()> {
-        if self.is_volume() {
-            return Ok(self.volume()?.replicated().await?);
-        }
-        let OpenReplica { handle, mut progress, .. } = self.now()?;
         let me = self.node_context.node.id();
-        let position = handle.query(move |machine, _| machine.in_sync_position(me)).await?;
-        let position = position.ok_or(DatabaseError::NoLongerInSync)?;
-        finish(Wait::Commit(position.txid), &mut progress).await
+        with_kind!(self.spec, Kind => Ok(Kind::of(self)?.until_replicated(me).await?))
     }
 
-    /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
+    /// Replicates the commits of a command that has run outside the commit gate.
+    pub async fn capture_commits(&self) -> Result<()> {
+        with_kind!(self.spec, Kind => Kind::capture_commits(self).await)
+    }
+
+    /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged. It fails for volumes,
+    /// which have no commit gate.
     pub async fn commit(&self, lag: &Mutex<Lag>) -> Result<()> {
         let relax = |wait| {
             let Wait::Commit(txid) = wait else { return wait };
             let mut lag = lag.lock().unwrap_or_else(PoisonError::into_inner);
             Wait::Commit(lag.commit(txid, Time(boot_ns() / 1_000)))
         };
-        self.perform_with(Operation::Commit, relax).await
+        replica::perform::<OpenReplica>(self, Operation::Commit, relax).await
     }
-
-    async fn perform_with(
-        &self,
-        operation: Operation,
-        adjust: impl Fn(Wait) -> Wait,
-    ) -> Result<()> {
-        let open = if operation.waits_until_open() { self.opened().await } else { self.now() };
-        let OpenReplica { handle, jobs, mut progress, .. } = open?;
-        let stopped = |error: Stopped| match operation {
-            Operation::Lead(_) => DatabaseError::Failed,
-            _ => error.into(),
-        };
-        let mut step = operation.start();
-        loop {
-            step = match step {
-                Step::Query(query) => {
-                    handle.query(move |machine, _| query.answer(machine)).await.map_err(stopped)?
-                }
-                Step::File(job) => run_job(&jobs, |reply| Job::Step(job, reply)).await?,
-                Step::Command(command, next) => {
-                    handle.command(command).await.map_err(stopped)?;
-                    *next
-                }
-                Step::Sleep(next) => {
-                    sleep(RETRY).await;
-                    *next
-                }
-                Step::Wait(wait) => return finish(adjust(wait), &mut progress).await,
-                Step::Restore => {
-                    let token = handle.query(|machine, _| machine.replication().writes_under());
-                    self.apply_pending_restore(&jobs, token.await.map_err(stopped)?).await;
-                    return Ok(());
-                }
-                Step::Done(result) => return result.map_err(DatabaseError::Operation),
-            };
-        }
-    }
-}
-
-/// Executes the step that ends an operation.
-async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> Result<()> {
-    let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
-    let result = ended.ok().and_then(|progress| wait.poll(&progress));
-    result.unwrap_or_else(|| Err(wait.interrupted())).map_err(DatabaseError::Operation)
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(

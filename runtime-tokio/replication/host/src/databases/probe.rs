@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::errors::Result;
+use super::replica::LocalReplica;
 use super::{Database, Open, blocking, path_of};
 
 /// A disk with fewer free bytes cannot take an ordinary commit.
@@ -64,9 +65,7 @@ impl Database {
             }
             let Some(Ok(open)) = open.borrow().clone() else { return Ok(Output::Done) };
             let is_isolated = match open {
-                Open::Database(open) => {
-                    open.handle.query(|it, _| it.replication().is_isolated()).await == Ok(true)
-                }
+                Open::Database(database) => database.is_isolated().await,
                 Open::Volume(volume) => volume.is_isolated().await,
             };
             Ok(if is_isolated { Output::Isolated } else { Output::Done })

@@ -18,6 +18,7 @@ use super::file::FileReport;
 use super::host::ReplicaEdge;
 use super::mark::UNSYNCED_WARNING;
 use super::ownership;
+use super::replica::shortage;
 
 /// Interval at which the report is refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,24 +46,22 @@ impl BackgroundTasks<'_> {
         mut in_sync_rx: watch::Receiver<Option<Option<InSync>>>,
         publish: impl Fn(CopyReport),
     ) {
-        let (me, mut file) = (self.node_context.node.id(), self.found.subscribe());
+        let me = self.node_context.node.id();
+        let mut file = self.found.subscribe();
         if !self.failed.is_empty() {
             // Leave the previous failure's report in place until the file has been read.
             let _ = file.wait_for(|found| found.status.read).await;
         }
         // Measure lag against an earlier sample, so that changes in flight do not count.
-        let (mut earlier, mut sampled, mut warned) = (0, Instant::now(), false);
+        let mut earlier_txid = 0;
+        let mut sampled_at = Instant::now();
+        let mut has_warned = false;
         let damage = self.spec.damage(self.node_context);
         // Each repair begins by reopening the replica.
         let last_damage = damage.last_id();
         loop {
             let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
-                let (copy, ready) = (machine.replication(), machine.replication().ready_copies());
-                let wanted = copy.required_copies();
-                let short = match machine.is_attached() {
-                    true => edge.progress.borrow().short,
-                    false => (ready < wanted).then_some((ready, wanted)),
-                };
+                let copy = machine.replication();
                 ReplicaStatus {
                     is_primary: copy.writes_under().is_some(),
                     is_attached: machine.is_attached(),
@@ -70,25 +69,28 @@ impl BackgroundTasks<'_> {
                     is_lost: copy.is_lost(),
                     txid: copy.stand().position.txid,
                     acknowledged: copy.copies(),
-                    short: short.filter(|_| copy.writes_under().is_some()),
+                    short: shortage(machine, &edge.progress.borrow()),
                 }
             };
-            let (found, entry) = (file.borrow().clone(), in_sync_rx.borrow_and_update().clone());
+            let found = file.borrow().clone();
+            let entry = in_sync_rx.borrow_and_update().clone();
             let Ok(status) = self.handle.query(query).await else { return };
             if found.status.read && found.status.exists && !status.is_lost {
                 damage.repaired(last_damage);
             }
             let reported = (found.status.read, found.status.exists, found.status.edited);
-            let report = self.compose(&status, found, entry.as_ref().map(Option::as_ref), earlier);
+            let report =
+                self.compose(&status, found, entry.as_ref().map(Option::as_ref), earlier_txid);
             let waits = status.is_attached && status.short.is_some();
-            if !std::mem::replace(&mut warned, waits) && waits {
+            if !std::mem::replace(&mut has_warned, waits) && waits {
                 warn!(app = %self.spec.app, "{}", report.why);
             }
             let pause =
                 if report.waits || report.lost { FAST_REPORT_INTERVAL } else { REPORT_INTERVAL };
             publish(report);
-            if sampled.elapsed() >= REPORT_INTERVAL {
-                (earlier, sampled) = (status.txid, Instant::now());
+            if sampled_at.elapsed() >= REPORT_INTERVAL {
+                earlier_txid = status.txid;
+                sampled_at = Instant::now();
             }
             tokio::select! {
                 () = sleep(pause) => {}
@@ -106,7 +108,7 @@ impl BackgroundTasks<'_> {
         status: &ReplicaStatus,
         found: FileReport,
         entry: Option<Option<&InSync>>,
-        earlier: u64,
+        earlier_txid: u64,
     ) -> CopyReport {
         let (path, me) = (self.spec.path.display(), self.node_context.node.id());
         let is_member = entry.flatten().is_some_and(|entry| entry.members.contains(&me));
@@ -136,7 +138,8 @@ impl BackgroundTasks<'_> {
             report.progress.clone_from(&context.files);
             notes.clone_from(&context.warnings);
             notes.push(context.snapshot.1.clone());
-            let lag = |&(node, acked): &(NodeId, u64)| (Id(node), earlier.saturating_sub(acked));
+            let lag =
+                |&(node, acked): &(NodeId, u64)| (Id(node), earlier_txid.saturating_sub(acked));
             report.behind = status.acknowledged.iter().map(lag).collect();
         }
         // Also report the ownership before the first start, so that the first replicas get it

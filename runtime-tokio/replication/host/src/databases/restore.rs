@@ -17,9 +17,10 @@ use quorate_core::replication::local;
 use quorate_database::{Error, Folder, To, copy_backup};
 use quorate_platform::fs::{self, Permissions};
 use quorate_platform::sys::Sender;
+use quorate_runtime_tokio::node::cluster::Cluster;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
 use quorate_runtime_tokio::task;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -29,8 +30,11 @@ use super::job::Job;
 use super::pending_restore::{
     PreparedRestore, ReplaceError, Replacement, Source, Staged, StagedRestore, remove,
 };
-use super::volume::{self, Change, Import};
-use super::{Database, DatabaseSpec, blocking, history, ownership, quarantine, run_job, serve};
+use super::replica::LocalReplica;
+use super::volume::{Change, Import};
+use super::{
+    Database, DatabaseSpec, blocking, history, ownership, quarantine, run_job, serve, with_kind,
+};
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -63,17 +67,8 @@ impl Database {
     ///
     /// Fails if the history has no state for that time, or cannot be read.
     pub async fn kept_at(&self, at_ms: u64) -> Result<u64, RestoreError> {
-        if self.is_volume() {
-            let found = async { self.borrow_volume().await?.volume.point_at(at_ms).await };
-            let found = found.await.map_err(|why| RestoreError::Other(why.to_string()))?;
-            return found.map(|(_, taken_ms)| taken_ms).map_err(RestoreError::Earlier);
-        }
-        let path = self.spec.history_dir.clone();
-        let lookup = move || {
-            let earliest = Folder::beside_its_writer(&path).earliest()?;
-            Ok(state_at(&path, at_ms)?.map(|(_, taken_ms)| taken_ms).ok_or(earliest))
-        };
-        let found = blocking(lookup).await.map_err(|why| RestoreError::Other(why.into()))?;
+        let found = with_kind!(self.spec, Kind => Kind::state_time(self, at_ms).await);
+        let found = found.map_err(|why| RestoreError::Other(why.into()))?;
         found.map_err(RestoreError::Earlier)
     }
 
@@ -86,7 +81,7 @@ impl Database {
     /// Returns the period of which a volume with these `tiers` keeps one restore point at an age, or else 0.
     #[must_use]
     pub fn period_ms(&self, tiers: Tiers, age_ms: u64) -> u64 {
-        if self.is_volume() { volume::history::retention(tiers).period_ms(age_ms) } else { 0 }
+        with_kind!(self.spec, Kind => Kind::period_ms(tiers, age_ms))
     }
 
     /// Returns the closest times before and after `at_ms` to which this node can restore.
@@ -119,10 +114,17 @@ impl Database {
         let pending = self.pending_restore.clone();
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
         self.pending_restore.cancel();
-        if self.is_volume() {
-            let staged = async { self.volume()?.stage(source, busy).await }.await;
-            return Ok(StagedRestore { pending, staged: staged? });
-        }
+
+        let staged = with_kind!(self.spec, Kind => Kind::stage_restore(self, source, busy).await)?;
+        Ok(StagedRestore { pending, staged })
+    }
+
+    /// Writes the SQLite file for an online restore.
+    pub(super) async fn stage_file(
+        &self,
+        source: Source,
+        busy: OwnedMutexGuard<()>,
+    ) -> Result<Staged, ReplaceError> {
         let spec = Arc::clone(&self.spec);
         let damage = spec.history_damage(&self.node_context);
         // The thread outlives an interrupted caller, so it holds the lock, and does not fill the slot.
@@ -130,8 +132,7 @@ impl Database {
             let file = prepare(&spec, &source, ONLINE_SUFFIX, &damage);
             Ok(file.map(|file| Staged::new(file, busy)))
         };
-        let staged = blocking(stage).await??;
-        Ok(StagedRestore { pending, staged })
+        blocking(stage).await?
     }
 
     /// Restores the database while the application is not running anywhere, and makes this node its
@@ -154,7 +155,9 @@ impl Database {
     }
 
     async fn change_offline(&self, change: Change, timeout: Duration) -> Result<()> {
-        let (database, (done, result)) = (self.clone(), oneshot::channel());
+        let database = self.clone();
+        let (done, result) = oneshot::channel();
+
         // Run in a task, so that the restore completes even if the caller is cancelled.
         task::spawn(async move {
             let (app, name) = (&database.spec.app, &database.spec.name);
@@ -183,34 +186,35 @@ impl Database {
 
     async fn take_over(&self, change: Change, guard: &Guard) -> Result<()> {
         let registry = Registry::new(self.node_context.node.cluster());
-        let DatabaseSpec { app, name, .. } = &*self.spec;
+        let name = &self.spec.name;
         let replaced = match change {
-            Change::Restore(source) if !self.is_volume() => {
-                let mut locked = Locked { database: self, guard, source, closed: None };
-                offline::replace(&registry, app, name, &mut locked).await
-            }
-            change => match self.borrow_volume().await {
-                Ok(borrowed) => borrowed.volume.replace_offline(&registry, change, guard).await,
-                Err(error) => Err(procedures::Error::Host(error.into())),
-            },
+            Change::Restore(source) => with_kind!(self.spec, Kind => {
+                Kind::restore_offline(self, &registry, source, guard).await
+            }),
+            import @ Change::Import(_) => self.replace_volumes(&registry, import, guard).await,
         };
+
         if matches!(replaced, Ok(()) | Err(procedures::Error::Unfinished(_))) {
-            self.discard_containers();
+            self.spec.discard_containers(&self.node_context);
         }
+
         replaced.map_err(|error| match error {
             procedures::Error::Unfinished(why) => {
                 DatabaseError::Unfinished(name.clone(), Box::new(self.cause(*why)))
             }
-            why if self.is_volume() => DatabaseError::VolumesUnchanged(Box::new(self.cause(why))),
-            why => DatabaseError::Unchanged(name.clone(), Box::new(self.cause(why))),
+            why => with_kind!(self.spec, Kind => Kind::unchanged(name, self.cause(why))),
         })
     }
 
-    /// What a container has cached of the present data must not meet the restored one.
-    fn discard_containers(&self) {
-        quorate_programs::backend::kept::discard(
-            &self.node_context.folder.join(self.spec.app.as_str()),
-        );
+    /// Replaces the SQLite file offline. Its replica is closed for that, whereas that of volumes must be open.
+    pub(super) async fn replace_file(
+        &self,
+        registry: &Registry<Cluster>,
+        source: Source,
+        guard: &Guard,
+    ) -> Result<(), procedures::Error<DatabaseError>> {
+        let mut locked = Locked { database: self, guard, source, closed: None };
+        offline::replace(registry, &self.spec.app, &self.spec.name, &mut locked).await
     }
 
     fn cause(&self, error: procedures::Error<DatabaseError>) -> DatabaseError {
@@ -232,9 +236,9 @@ impl Database {
         self.pending_restore.cancel();
     }
 
-    /// Performs the pending restore, if any, as the primary under the fencing token `current`. No
+    /// Performs an SQLite file's pending restore, if any, as the primary under the fencing token `current`. No
     /// program may be using the database.
-    pub(super) async fn apply_pending_restore(&self, jobs: &Sender<Job>, current: Option<u64>) {
+    pub(super) async fn put_pending_file(&self, jobs: &Sender<Job>, current: Option<u64>) {
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
         let Some(Replacement { file, token, done, .. }) = self.pending_restore.take() else {
             return;
@@ -247,7 +251,7 @@ impl Database {
             let _ = done.send(Err(why));
             return;
         }
-        self.discard_containers();
+        self.spec.discard_containers(&self.node_context);
         let jobs = jobs.clone();
         // Run in a task: the start may be cancelled here and retried, but the files are swapped
         // anyway and the requester must get the result.
@@ -321,7 +325,7 @@ impl Drop for Paused {
 
 /// Returns the number and time of the state that the database was in at `at_ms`, if this node has
 /// recorded it.
-fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>> {
+pub(super) fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>> {
     let mut timeline = history::timeline(folder, u64::MAX)?;
     let folder = Folder::beside_its_writer(folder);
     let states = folder.states()?;

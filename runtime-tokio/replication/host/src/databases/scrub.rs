@@ -21,13 +21,9 @@ use tracing::warn;
 use super::all::Context;
 use super::damage::{DamageReporter, broken_seal, is_damage};
 use super::errors::{DatabaseError, Result};
-use super::job::Job;
-use super::{
-    Database, DatabaseSpec, NodeContext, OpenReplica, blocking, history, log_check, record, run_job,
-};
-
-/// Number of bytes of a log that one call verifies.
-const LOG_BYTES: u64 = 1 << 20;
+use super::replica::LocalReplica;
+pub use super::replica::Progress;
+use super::{Database, DatabaseSpec, NodeContext, blocking, history, log_check, record, with_kind};
 
 const DAMAGED_AT_REST: &str = "it was overwritten or damaged while its application was stopped. Do \
     not migrate it: start the application, which repairs it or asks you to decide";
@@ -45,7 +41,7 @@ pub struct ClosedPass {
     /// The file when the pass began, if it was migrated and has no seal yet.
     file: Option<Fingerprint>,
     /// For volumes, the restore point and the offset at which their history continues.
-    history: (u64, u64),
+    pub(super) history: (u64, u64),
 }
 
 /// Files that are verified in sequence.
@@ -53,13 +49,10 @@ pub enum DatabasePart {
     Replica(Database),
     Log(Database),
     History(Database),
-    /// The file of an application that is stopped.
+    /// The file or the image of an application that is stopped.
     Closed(ClosedReplica),
     ClosedLog(ClosedReplica),
     ClosedHistory(ClosedReplica),
-    /// The image of a stopped application's volumes, and its history.
-    ClosedImage(ClosedReplica),
-    ClosedImageHistory(ClosedReplica),
     /// The directories whose archive this is.
     Directories(Database),
 }
@@ -72,9 +65,6 @@ pub struct ClosedReplica {
     is_relied_on: bool,
 }
 
-/// The number of bytes that were read and the index at which to continue, or why nothing was.
-pub type Progress = Result<(u64, Option<u64>)>;
-
 /// A request to the watchdog of a running program, to verify its directories from an index on. The
 /// reply has the damaged file, if it has met one.
 pub(crate) type DirectoryCheck = (u64, oneshot::Sender<Verified>);
@@ -83,10 +73,9 @@ impl DatabasePart {
     pub fn damage(&self) -> DamageReporter {
         match self {
             DatabasePart::Replica(it) | DatabasePart::Log(it) => it.spec.damage(&it.node_context),
-            DatabasePart::Closed(it)
-            | DatabasePart::ClosedLog(it)
-            | DatabasePart::ClosedImage(it)
-            | DatabasePart::ClosedImageHistory(it) => it.spec.damage(&it.node_context),
+            DatabasePart::Closed(it) | DatabasePart::ClosedLog(it) => {
+                it.spec.damage(&it.node_context)
+            }
             DatabasePart::ClosedHistory(it) => it.spec.history_damage(&it.node_context),
             DatabasePart::Directories(it) => it.directory_damage(),
             DatabasePart::History(it) => it.spec.history_damage(&it.node_context),
@@ -95,47 +84,21 @@ impl DatabasePart {
 
     pub async fn scrub(&self, index: u64) -> Progress {
         match self {
-            DatabasePart::Replica(it) if it.is_volume() => {
-                Ok(it.volume()?.scrub_image(index).await?)
-            }
-            DatabasePart::Log(it) if it.is_volume() => {
-                Ok(it.volume()?.scrub_history(index).await?)
-            }
-            DatabasePart::ClosedImage(it) => {
-                Ok(it.handle().scrub_closed_image(index, it.is_relied_on).await?)
-            }
-            DatabasePart::ClosedImageHistory(it) => scrub_closed_image_history(it, index).await,
             DatabasePart::Replica(it) => {
-                run_job(&it.now()?.jobs, |reply| Job::Scrub(index, reply)).await
+                with_kind!(it.spec, Kind => Kind::scrub_data(it, index).await)
             }
-            DatabasePart::Log(it) => {
-                let OpenReplica { jobs, log, .. } = it.now()?;
-                let log = log.ok_or(DatabaseError::NoLogFile)?;
-                let verified = blocking(move || Ok(log.verify(index, LOG_BYTES)?)).await?;
-                let Some(what) = verified.problem else {
-                    return Ok((verified.bytes, verified.next));
-                };
-                self.damage().found(&it.spec.folder.join(FILE_NAME), &what);
-                jobs.send(Job::DiscardLog).map_err(|_| DatabaseError::ThreadFailed)?;
-                Ok((verified.bytes, None))
-            }
+            DatabasePart::Log(it) => with_kind!(it.spec, Kind => Kind::scrub_log(it, index).await),
             DatabasePart::History(it) => {
                 let folder = Folder::beside_its_writer(&it.spec.history_dir);
                 let (pass, damage) = (Arc::clone(&it.history_pass), self.damage());
                 blocking(move || scrub_history(&folder, &pass, index, &damage)).await
             }
-            DatabasePart::Closed(ClosedReplica { node_context, spec, .. }) => {
-                let partial = Arc::clone(&node_context.closed_pass);
-                let spec = Arc::clone(spec);
-                let damage = self.damage();
-                blocking(move || scrub_closed(&spec, &partial, index, &damage)).await
-            }
-            DatabasePart::ClosedLog(it) => {
-                let spec = Arc::clone(&it.spec);
-                let damage = self.damage();
-                let is_relied_on = it.is_relied_on;
-                blocking(move || scrub_closed_log(&spec, is_relied_on, &damage)).await
-            }
+            DatabasePart::Closed(it) => with_kind!(it.spec, Kind => {
+                Kind::scrub_closed_data(&it.handle(), index, it.is_relied_on).await
+            }),
+            DatabasePart::ClosedLog(it) => with_kind!(it.spec, Kind => {
+                Kind::scrub_closed_log(&it.handle(), index, it.is_relied_on).await
+            }),
             DatabasePart::ClosedHistory(it) => {
                 let folder = Folder::beside_its_writer(&it.spec.history_dir);
                 let pass = Arc::clone(&it.node_context.closed_history_pass);
@@ -161,15 +124,6 @@ impl DatabasePart {
     }
 }
 
-async fn scrub_closed_image_history(replica: &ClosedReplica, index: u64) -> Progress {
-    let pass = &replica.node_context.closed_pass;
-    let cursor = pass.lock().unwrap_or_else(PoisonError::into_inner).history;
-    let cursor = if index == 0 { (0, 0) } else { cursor };
-    let (bytes, next) = replica.handle().scrub_closed_history(cursor).await?;
-    pass.lock().unwrap_or_else(PoisonError::into_inner).history = next.unwrap_or_default();
-    Ok((bytes, next.map(|_| index + 1)))
-}
-
 /// Verifies a file whose check at the program's exit was deferred, and has ended with its replica. An
 /// offline migration would make its damage part of every replica.
 pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<DatabaseSpec>) {
@@ -192,8 +146,8 @@ pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<Database
     }
 }
 
-/// Repairing needs the other replicas, so damage is only reported.
-fn scrub_closed(
+/// Verifies some pages of a stopped application's SQLite file.
+pub(super) fn scrub_closed(
     spec: &DatabaseSpec,
     pass: &Mutex<ClosedPass>,
     index: u64,
@@ -242,7 +196,12 @@ fn scrub_closed(
     Ok((0, None))
 }
 
-fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageReporter) -> Progress {
+/// Verifies the log and the record of a stopped application's SQLite file.
+pub(super) fn scrub_closed_log(
+    spec: &DatabaseSpec,
+    is_relied_on: bool,
+    damage: &DamageReporter,
+) -> Progress {
     let mut disk = spec.disk();
     let lock =
         fs::lookup(&spec.folder).and_then(|it| it.map(|_| fs::open(&spec.folder)).transpose());
@@ -263,6 +222,12 @@ fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageRepo
         damage.found(&spec.folder.join(FILE_NAME), &what);
     }
     Ok((0, None))
+}
+
+impl DatabaseSpec {
+    fn has_separate_history(&self) -> bool {
+        with_kind!(self, Kind => Kind::HAS_SEPARATE_HISTORY)
+    }
 }
 
 impl ClosedReplica {
@@ -299,15 +264,7 @@ impl ClosedReplica {
                 spec: Arc::new(spec),
                 is_relied_on,
             };
-            if replica.spec.is_volume {
-                parts.push((
-                    format!("{name}/log"),
-                    DatabasePart::ClosedImageHistory(replica.clone()),
-                ));
-                parts.push((name, DatabasePart::ClosedImage(replica)));
-                continue;
-            }
-            if replica.spec.history_dir.exists() {
+            if replica.spec.has_separate_history() && replica.spec.history_dir.exists() {
                 parts.push((format!("{name}/past"), DatabasePart::ClosedHistory(replica.clone())));
             }
             parts.push((format!("{name}/log"), DatabasePart::ClosedLog(replica.clone())));
@@ -345,8 +302,7 @@ impl Database {
     pub fn parts(&self) -> Vec<(String, DatabasePart)> {
         let name = format!("{}/database/{}", self.spec.app, self.spec.name);
         let mut parts = vec![(format!("{name}/log"), DatabasePart::Log(self.clone()))];
-        // The history of volumes is a part of their log.
-        if !self.spec.retention.is_zero() && !self.is_volume() {
+        if !self.spec.retention.is_zero() && self.spec.has_separate_history() {
             parts.push((format!("{name}/past"), DatabasePart::History(self.clone())));
         }
         if self.watchdog.borrow().as_ref().is_some_and(|it| !it.is_closed()) {

@@ -11,7 +11,6 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use quorate_core::apps::record::{CopyReport, encode};
 use quorate_core::hash::Hash;
-use quorate_core::replication::Registered;
 use quorate_core::replication::local::{
     self, Loaded, ReplicaCommand, ReplicaFile, ReplicaProgress, Status,
 };
@@ -21,13 +20,11 @@ use quorate_programs::private;
 use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
-use quorate_runtime_tokio::node::presence::EphemeralKeys;
 use quorate_runtime_tokio::task;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::all::Context;
 use super::background::BackgroundTasks;
 use super::errors::{DatabaseError, Result};
 use super::file::{FileReport, FileThread};
@@ -36,8 +33,9 @@ use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
 use super::log_check::open_log;
 use super::probe::has_less_space;
+use super::replica::LocalReplica;
 use super::scrub::verify_stopped;
-use super::{DatabaseSpec, NodeContext, Open, OpenReplica, log_check, opening};
+use super::{DatabaseSpec, Open, OpenReplica, ReplicaTask, log_check, opening, with_kind};
 
 /// Delay before a failed replica is reopened.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
@@ -52,19 +50,9 @@ const FULL_BELOW_BYTES: u128 = 16 << 20;
 /// handle to the same database.
 static OPENINGS: AtomicU64 = AtomicU64::new(1);
 
-/// The replica task's ends of the channels to a [`Database`](super::Database).
-pub(super) struct ReplicaTask {
-    pub(super) node_context: NodeContext,
-    pub(super) spec: Arc<DatabaseSpec>,
-    /// `None` while the replica is being opened; an error after it has failed.
-    pub(super) open: watch::Sender<Option<Result<Open, Arc<DatabaseError>>>>,
-    pub(super) status: watch::Sender<Option<Status>>,
-    pub(super) registered: watch::Receiver<Option<Registered>>,
-    pub(super) context: watch::Receiver<Context>,
-    /// Closes when the last handle is dropped.
-    pub(super) handles: watch::Receiver<()>,
-    /// Publishes the replica's report. `None` for a replica that is opened only to be read.
-    pub(super) notes: Option<EphemeralKeys>,
+/// Returns the number of a new opening.
+pub(super) fn next_opening() -> u64 {
+    OPENINGS.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Locks a replica's directory, creating it if necessary. Only the lock holder may access the
@@ -96,7 +84,7 @@ pub(crate) async fn until_closed(folder: &Path) -> Result<()> {
 impl ReplicaTask {
     /// Serves the replica until its last handle is dropped.
     pub(super) async fn run(self) {
-        let mut last = String::new();
+        let mut last_error = String::new();
         loop {
             self.until_paused_is(false).await;
             if self.is_dropped() {
@@ -111,11 +99,10 @@ impl ReplicaTask {
                 () = self.until_unwanted() => continue,
             };
             let result = match &locked {
-                Ok(lock) if self.spec.is_volume => {
-                    let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
-                    self.serve_volume(lock, opening).await.map_err(|error| Arc::new(error.into()))
+                Ok(lock) => {
+                    with_kind!(self.spec, Kind => Kind::serve(&self, lock, &last_error).await)
+                        .map_err(Arc::new)
                 }
-                Ok(lock) => self.serve(lock, &last).await.map_err(Arc::new),
                 Err(error) => Err(Arc::clone(error)),
             };
             self.status.send_replace(None);
@@ -127,10 +114,10 @@ impl ReplicaTask {
                 }
                 continue;
             };
-            if why != last {
+            if why != last_error {
                 let (app, database) = (&self.spec.app, &self.spec.name);
                 warn!(%app, %database, why, "a database replica has failed");
-                last.clone_from(&why);
+                last_error.clone_from(&why);
             }
             let edited = local::is_edited(&self.spec.disk());
             let why = format!("{why}.{} The node retries every second", hint(&self.spec.path));
@@ -155,7 +142,7 @@ impl ReplicaTask {
 
     /// Returns whether this is an SQLite database that someone may now change by hand.
     fn is_stopped_database(&self) -> bool {
-        self.context.borrow().stopped && !self.spec.is_volume
+        self.context.borrow().stopped && with_kind!(self.spec, Kind => Kind::IS_EDITABLE)
     }
 
     /// Waits until the replica must be closed, temporarily or permanently.
@@ -186,14 +173,14 @@ impl ReplicaTask {
         }
     }
 
-    /// Keeps the replica open until it fails or is closed on request. `failed` is the previous
+    /// Keeps a database's replica open until it fails or is closed on request. `failed` is the previous
     /// failure, or empty.
-    async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<()> {
+    pub(super) async fn serve_database(&self, lock: &Arc<File>, failed: &str) -> Result<()> {
         let ReplicaTask { node_context, spec, .. } = self;
         let Loaded { machine, log, mark } = opening::load(node_context, spec).await?;
         let copies = opening::required_copies(node_context, spec).await;
         let (jobs, todo) = channel();
-        let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
+        let opening = next_opening();
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
         let (progress, waiting) = (edge.progress.subscribe(), Arc::clone(&edge.waiting));
         let mut overrun = edge.overrun.subscribe();

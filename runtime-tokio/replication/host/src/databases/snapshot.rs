@@ -16,9 +16,9 @@ use quorate_platform::fs::{self, File};
 use quorate_volume_host::{View, archive};
 use tokio::time::timeout;
 
-use super::all::Context;
 use super::errors::{DatabaseError, Result};
 use super::job::Job;
+use super::replica::LocalReplica;
 use super::{Database, OpenReplica, blocking, ownership, quarantine, run_job, serve};
 
 /// Size of the buffers between the thread that encodes pages and the one that writes them, in
@@ -102,8 +102,7 @@ impl Database {
         // The application may have opened the replica since this handle was created.
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&self.spec.folder)).await;
         drop(closed.map_err(|_| DatabaseError::Busy)?);
-        let context = Context { stopped: true, ..Context::default() };
-        let opened = Database::open(self.node_context.clone(), (*self.spec).clone(), context, None);
+        let opened = self.open_stopped();
         let written = opened.write_snapshot(to, alone).await;
         let mut open = opened.open.clone();
         drop(opened);
@@ -132,7 +131,7 @@ impl Database {
         since: Pages,
         max_bytes: u64,
     ) -> Result<Option<(Vec<u8>, Pages)>> {
-        let OpenReplica { jobs, .. } = self.now()?;
+        let OpenReplica { jobs, .. } = OpenReplica::of(self)?;
         let (now, spec) = (run_job(&jobs, Job::Sums).await?, Arc::clone(&self.spec));
         let differs = |(at, sum): &(usize, &u64)| since.sums.get(*at) != Some(sum);
         if now.sums.iter().enumerate().filter(differs).count() as u64 * u64::from(now.size)
@@ -164,7 +163,8 @@ impl Database {
     }
 
     async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<Pages> {
-        let OpenReplica { jobs, .. } = self.opened().await?;
+        self.until_opened().await;
+        let OpenReplica { jobs, .. } = OpenReplica::of(self)?;
         // The thread replies once it has opened the file.
         run_job(&jobs, Job::Sums).await?;
         let (path, scratch) = (self.spec.path.clone(), quarantine::with_suffix(to, ".pages"));

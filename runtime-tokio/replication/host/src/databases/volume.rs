@@ -1,6 +1,7 @@
 //! The replica of an application's volumes. To the supervisor it is one more database, but its work is
 //! done by [`quorate_volume_host`].
 //!
+//! - `replica` implements the trait that it shares with databases.
 //! - `serve` keeps it open; `links` connects it to the other replicas; `report` publishes its status.
 //! - `operations` executes the supervisor's operations; `mount` and `syncs` keep the file system mounted
 //!   and synced, through the processes of `helper`.
@@ -15,10 +16,11 @@
 mod contents;
 mod helper;
 mod hidden;
-pub(super) mod history;
+mod history;
 mod links;
 mod mount;
 mod operations;
+mod replica;
 mod report;
 mod scrub;
 mod serve;
@@ -50,6 +52,7 @@ pub(crate) use zone::StandbyVolume;
 use super::all::Context;
 use super::damage::DamageReporter;
 use super::errors::{DatabaseError, VolumeError};
+use super::replica::publish_status;
 use super::{Database, DatabaseSpec, NodeContext, Open};
 
 /// The archive that the restore of a backup leaves in the replica's directory.
@@ -122,14 +125,7 @@ impl Listener for Forwarder {
         self.0.progress.send_replace(replica.progress().clone());
         let file = FileStatus { read: true, exists: replica.exists(), ..FileStatus::default() };
         let now = Status::of(self.0.opening, replica.progress(), &file);
-        // A later opening may have replaced the status.
-        self.0.status.send_if_modified(|status| match status {
-            Some(status) if status.opening == now.opening && *status != now => {
-                *status = now;
-                true
-            }
-            _ => false,
-        });
+        publish_status(&self.0.status, now);
     }
 
     fn on_stopped(&self, failure: &Failure) {
@@ -281,13 +277,9 @@ impl Database {
 
     /// Waits until the volumes' replica is open. That of a stopped application is opened for the caller.
     pub(super) async fn borrow_volume(&self) -> Result<Borrowed> {
-        let mut handle = self.clone();
-        if self.is_closed() {
-            let context = Context { stopped: true, ..Context::default() };
-            handle = Database::open(self.node_context.clone(), (*self.spec).clone(), context, None);
-        }
-        let opened =
-            timeout(CLOSE_TIMEOUT, handle.open.clone().wait_for(Option::is_some)).await.is_ok();
+        let handle = if self.is_closed() { self.open_stopped() } else { self.clone() };
+
+        let opened = timeout(CLOSE_TIMEOUT, handle.until_opened()).await.is_ok();
         if !opened {
             return Err(VolumeError::NotOpen(
                 "the volumes' replica is in use: try again".to_owned(),

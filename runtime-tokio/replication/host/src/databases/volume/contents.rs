@@ -228,18 +228,6 @@ impl OpenVolume {
         loaded
     }
 
-    /// Replaces the contents while this node has the application's lock, but runs no program.
-    pub(in crate::databases) async fn replace_offline(
-        &self,
-        registry: &Registry<Cluster>,
-        change: Change,
-        guard: &Guard,
-    ) -> Result<(), procedures::Error<DatabaseError>> {
-        let _loading = self.loading.lock().await;
-        let mut locked = Locked { volume: self, guard, change };
-        offline::replace(registry, &self.spec.app, &self.spec.name, &mut locked).await
-    }
-
     async fn prepare_import(&self, import: Import) -> Result<Prepared> {
         let Import { definition, volume, from, overwrite, parts } = import;
         let apps = &self.node_context.folder;
@@ -387,6 +375,23 @@ impl OpenVolume {
 }
 
 impl Database {
+    /// Replaces the contents while this node has the application's lock, but runs no program.
+    pub(in crate::databases) async fn replace_volumes(
+        &self,
+        registry: &Registry<Cluster>,
+        change: Change,
+        guard: &Guard,
+    ) -> Result<(), procedures::Error<DatabaseError>> {
+        let borrowed = self.borrow_volume().await;
+        let borrowed =
+            borrowed.map_err(|error| procedures::Error::Host(DatabaseError::from(error)))?;
+        let volume = &borrowed.volume;
+
+        let _loading = volume.loading.lock().await;
+        let mut locked = Locked { volume, guard, change };
+        offline::replace(registry, &self.spec.app, &self.spec.name, &mut locked).await
+    }
+
     /// Starts writing an archive of the volumes to a pipe. Returns its size, the pipe, and the state that
     /// it has. After a failure the pipe ends early.
     ///

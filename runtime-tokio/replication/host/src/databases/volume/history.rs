@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use quorate_core::apps::history::Tiers;
 use quorate_core::apps::record::Synced;
-use quorate_core::apps::record::deployment::release_key;
-use quorate_core::apps::release::Releases;
 use quorate_core::apps::words::Id;
 use quorate_core::machine::Time;
 use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, State};
@@ -19,6 +17,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::{OpenVolume, Result, VolumeError, blocking, failed};
+use crate::databases::replica::is_listed;
 use crate::databases::{history, mark};
 
 /// Interval at which the disk's space is measured and the history is trimmed.
@@ -27,7 +26,7 @@ const MAINTAIN_INTERVAL: Duration = Duration::from_secs(1);
 const IN_SYNC_POLL: Duration = Duration::from_millis(250);
 
 /// Returns the limits of a history with these `tiers`.
-pub(in crate::databases) fn retention(tiers: Tiers) -> Retention {
+pub(super) fn retention(tiers: Tiers) -> Retention {
     let mut retention = Retention::default();
     retention.seconds_ms = tiers.seconds.map(|it| it.0);
     retention.minutes_ms = tiers.minutes.map(|it| it.0);
@@ -69,15 +68,14 @@ impl OpenVolume {
 
     /// Returns whether there is more to do.
     async fn trim_history(&self) -> Result<bool> {
-        let cluster = self.node_context.node.cluster();
-        let releases =
-            cluster.get(release_key(&self.spec.app), Read::Local).await.ok().and_then(|it| it.1);
-        let releases =
-            releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
+        // Unlike a database's compaction, this goes on without the registry, because it also keeps the disk
+        // from filling.
+        let release_ms = history::release_point_ms(&self.node_context, &self.spec).await;
+
         let mut retention = retention(self.context.borrow().tiers);
         retention.now_ms = wall().0;
         retention.keep_ms = self.spec.retention.as_millis() as u64;
-        retention.exact_ms = releases.and_then(|all| all.exact_ms(self.node_context.node.id()));
+        retention.exact_ms = release_ms.ok().flatten();
         let (has_more, bytes) = self
             .call_store(move |store, files| {
                 retention.spare_bytes = files.space()?.spare();
@@ -96,7 +94,7 @@ impl OpenVolume {
         if self.spec.retention.is_zero() {
             return std::future::pending().await;
         }
-        let mut last = String::new();
+        let mut last_error = String::new();
         let mut is_paired = false;
         loop {
             // A row may refer to a file that is still in the page cache.
@@ -107,10 +105,10 @@ impl OpenVolume {
                 _ => Duration::from_millis(CHECK_INTERVAL_MS),
             };
             let why = recorded.err().filter(|_| pause != IN_SYNC_POLL).map(|it| it.to_string());
-            if let Some(why) = why.as_ref().filter(|why| **why != last) {
+            if let Some(why) = why.as_ref().filter(|why| **why != last_error) {
                 warn!(app = %self.spec.app, why, "cannot record the volumes' history");
             }
-            last = why.unwrap_or_default();
+            last_error = why.unwrap_or_default();
             sleep(pause).await;
             let referring = self.context.borrow().referring.clone();
             is_paired = pause != IN_SYNC_POLL && !referring.is_empty();
@@ -146,12 +144,10 @@ impl OpenVolume {
     pub(super) async fn record_point(&self) -> Result<()> {
         let mut recorder = self.recorder.lock().await;
         let me = self.node_context.node.id();
-        let is_listed = move |replica: &quorate_volume::Replica| {
-            let set = replica.machine().replication().registered().in_sync.as_ref();
-            set.is_some_and(|set| set.members.contains(&me))
-        };
+        let is_member = move |replica: &quorate_volume::Replica| is_listed(replica.machine(), me);
+
         // The replica's own copy of the set spares the registry most reads of one that is out of sync.
-        if !self.query(is_listed).await? || self.check_in_sync().await.is_err() {
+        if !self.query(is_member).await? || self.check_in_sync().await.is_err() {
             recorder.on_out_of_sync();
             return Err(VolumeError::NotInSync);
         }

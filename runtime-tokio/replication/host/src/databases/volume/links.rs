@@ -8,7 +8,7 @@ use std::time::Duration;
 use lz4_flex::block::{compress_into, decompress, get_maximum_output_size, uncompressed_size};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::task;
 use quorate_volume::{Error, Io, Message, Replica};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
@@ -67,15 +67,11 @@ impl OpenVolume {
         format!("volume-{}", &Hash::of(self.spec.app.as_str().as_bytes()).to_string()[..32])
     }
 
-    fn streams(&self) -> Streams {
-        Streams::new(self.node_context.identity.clone(), self.node_context.rooms.clone())
-    }
-
     /// Keeps the replica connected to the others that the supervisor names.
     pub(super) async fn maintain_links(&self) {
         let me = self.node_context.node.id();
         let mut context = self.context.clone();
-        let mut incoming = self.streams().listen(&self.room());
+        let mut incoming = self.node_context.streams().listen(&self.room());
         let mut tasks = BTreeMap::<NodeId, AbortOnDropHandle<()>>::new();
         loop {
             let peers = context.borrow_and_update().others.peers.clone();
@@ -103,11 +99,9 @@ impl OpenVolume {
     async fn dial(self, peer: NodeId) {
         loop {
             let connect = async {
-                let contacts = self.node_context.node.contacts().await.map_err(io::Error::other)?;
-                let contact = contacts.into_iter().find(|contact| contact.node == peer);
-                let address = contact.ok_or(io::ErrorKind::AddrNotAvailable)?.address;
-                let mut stream =
-                    self.streams().open(&format!("{address}/{}", self.room()), peer).await?;
+                let address = self.node_context.address_of(peer, &self.room()).await;
+                let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
+                let mut stream = self.node_context.streams().open(&address, peer).await?;
                 // A node whose replica is closed resets the stream instead.
                 stream.read_u8().await.map(|_| stream)
             };

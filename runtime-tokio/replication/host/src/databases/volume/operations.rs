@@ -1,52 +1,17 @@
-//! Executes the supervisor's operations on a volume's replica.
+//! Executes the steps of the supervisor's operations on a volume's replica.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_core::replication::local::{self, FileJob, Operation, ReplicaCommand, Step, Wait};
 use quorate_core::replication::{Command, Position};
 use quorate_volume::Install;
-use tokio::time::sleep;
 use tracing::warn;
 
-use super::{OpenVolume, Result, VolumeError, detached};
+use super::{OpenVolume, Result, VolumeError};
 use crate::databases::pending_restore::{PendingRestore, ReplaceError, Replacement, remove};
 
-/// Pause before a step is repeated.
-const RETRY: Duration = Duration::from_millis(20);
-
 impl OpenVolume {
-    /// Dropping the future cancels the remaining steps.
-    pub(in crate::databases) async fn perform(
-        &self,
-        operation: Operation,
-        pending: &PendingRestore,
-    ) -> Result<()> {
-        let mut step = operation.start();
-        loop {
-            step = match step {
-                Step::Query(query) => {
-                    self.query(move |replica| query.answer(replica.machine())).await?
-                }
-                Step::Command(command, next) => {
-                    self.call(|replica, io| replica.on_command(io, command)).await?;
-                    *next
-                }
-                Step::File(job) => detached(self.clone().run(job, operation)).await?,
-                Step::Sleep(next) => {
-                    sleep(RETRY).await;
-                    *next
-                }
-                Step::Wait(wait) => return self.wait(wait).await,
-                Step::Restore => {
-                    return detached(self.clone().restore_pending(pending.clone())).await;
-                }
-                Step::Done(result) => return result.map_err(VolumeError::NotOpen),
-            };
-        }
-    }
-
-    async fn run(self, job: FileJob, operation: Operation) -> Result<Step> {
+    pub(super) async fn run(self, job: FileJob, operation: Operation) -> Result<Step> {
         match (job, operation) {
             // Each block is verified when it is read.
             (FileJob::Verify(token), _) => {
@@ -74,7 +39,7 @@ impl OpenVolume {
         Ok(Step::Done(Ok(())))
     }
 
-    async fn wait(&self, wait: Wait) -> Result<()> {
+    pub(super) async fn wait(&self, wait: Wait) -> Result<()> {
         let mut progress = self.outputs.progress.subscribe();
         loop {
             // The replica's own state is never older than the last command.
@@ -94,23 +59,7 @@ impl OpenVolume {
         self.query(|replica| replica.exists().then(|| replica.position())).await.ok()?
     }
 
-    /// Returns the replica's position, if it is in sync.
-    pub(in crate::databases) async fn in_sync_position(&self) -> Option<Position> {
-        let me = self.node_context.node.id();
-        self.query(move |replica| replica.machine().in_sync_position(me)).await.ok()?
-    }
-
-    /// Waits until the in-sync replicas have every change that this primary has now.
-    pub(in crate::databases) async fn replicated(&self) -> Result<()> {
-        self.wait(Wait::Commit(self.position().await.ok_or(VolumeError::NotInSync)?.txid)).await
-    }
-
-    /// Returns whether this is the primary, and a flush waits for replicas that are all disconnected.
-    pub(in crate::databases) async fn is_isolated(&self) -> bool {
-        self.query(|replica| replica.machine().replication().is_isolated()).await.unwrap_or(false)
-    }
-
-    async fn restore_pending(self, pending: PendingRestore) -> Result<()> {
+    pub(super) async fn restore_pending(self, pending: PendingRestore) -> Result<()> {
         let _busy = Arc::clone(&pending.busy).lock_owned().await;
         let Some(Replacement { file, prepared, token, done }) = pending.take() else {
             return Ok(());
@@ -118,8 +67,7 @@ impl OpenVolume {
         let current = self.query(|replica| replica.machine().replication().writes_under()).await?;
         let result = match (current.filter(|_| local::may_restore(token, current)), prepared) {
             (Some(token), Some(prepared)) => {
-                let folder = self.node_context.folder.join(self.spec.app.as_str());
-                quorate_programs::backend::kept::discard(&folder);
+                self.spec.discard_containers(&self.node_context);
                 let replaced = self.replace(&prepared, Install::AsPrimary(token)).await;
                 replaced.map_err(|why| ReplaceError::Replica(why.to_string()))
             }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::contents::NotCreated;
 use super::{OpenVolume, Result, lock};
+use crate::databases::replica::{is_listed, shortage};
 
 /// Interval at which the report is refreshed.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -24,7 +25,7 @@ const FIGURES_INTERVAL: Duration = Duration::from_secs(5);
 /// The replica's part of the report.
 fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
     let copy = replica.machine().replication();
-    let is_member = copy.registered().in_sync.as_ref().is_some_and(|set| set.members.contains(&me));
+    let is_member = is_listed(replica.machine(), me);
     let mut report = CopyReport {
         lost: is_member && !replica.exists(),
         absent: !replica.exists(),
@@ -42,13 +43,7 @@ fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
     let lag = |(node, acked): (NodeId, u64)| (Id(node), earlier_txid.saturating_sub(acked));
     report.behind = copy.copies().into_iter().map(lag).collect();
     let is_running = replica.machine().is_attached();
-    let short = match is_running {
-        true => replica.progress().short,
-        false => {
-            Some((copy.ready_copies(), copy.required_copies())).filter(|(have, want)| have < want)
-        }
-    };
-    if let Some((have, want)) = short {
+    if let Some((have, want)) = shortage(replica.machine(), replica.progress()) {
         let what =
             if is_running { "writes are blocked" } else { "the program is waiting to start" };
         let help = match copy.peers().next() {

@@ -15,8 +15,8 @@ use tracing::warn;
 
 use super::scrub::Pass;
 use super::{Forwarder, Inner, OpenVolume, Outputs, Result, VolumeError, blocking, failed};
-use crate::databases::serve::ReplicaTask;
-use crate::databases::{Open, opening};
+use crate::databases::serve::next_opening;
+use crate::databases::{Open, ReplicaTask, opening};
 
 /// How long a flush waits for a replica before the in-sync set shrinks, in microseconds. It is longer than
 /// for a database, because a replica's fsync may queue behind a checkpoint's.
@@ -36,11 +36,8 @@ impl Drop for StopOnDrop {
 
 impl ReplicaTask {
     /// Keeps a volume's replica open until it fails or is closed on request.
-    pub(in crate::databases) async fn serve_volume(
-        &self,
-        lock: &Arc<File>,
-        opening: u64,
-    ) -> Result<()> {
+    pub(super) async fn serve_volume(&self, lock: &Arc<File>) -> Result<()> {
+        let opening = next_opening();
         let running = StopOnDrop(self.open_volume(lock, opening).await?);
         let volume = &running.0;
         volume.measure_space().await?;
@@ -124,7 +121,8 @@ impl ReplicaTask {
 }
 
 impl OpenVolume {
-    /// Passes each in-sync set from the supervisor to the replica.
+    /// Passes each in-sync set from the supervisor to the replica. Unlike a database's report, that of volumes
+    /// reads the set from the replica, so nothing else needs it.
     async fn forward_in_sync_set(
         &self,
         mut registered: watch::Receiver<Option<Registered>>,
