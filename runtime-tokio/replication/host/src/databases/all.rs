@@ -63,7 +63,8 @@ impl Databases {
         keys: EphemeralKeys,
         changes: mpsc::Sender<Name>,
     ) -> Databases {
-        let (all, published) = (SortedMap::new(), watch::Sender::default());
+        let all = SortedMap::new();
+        let published = watch::Sender::default();
         Databases { node_context, keys, changes, all, published }
     }
 
@@ -104,8 +105,9 @@ impl Databases {
                 ..Context::default()
             };
             let database = Database::open(self.node_context.clone(), spec, context, keys);
-            let (mut status, changes, app) =
-                (database.status.clone(), self.changes.clone(), app.clone());
+            let mut status = database.status.clone();
+            let changes = self.changes.clone();
+            let app = app.clone();
             task::spawn(async move {
                 while status.changed().await.is_ok() && changes.send(app.clone()).await.is_ok() {}
             });

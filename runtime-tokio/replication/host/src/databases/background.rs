@@ -132,7 +132,8 @@ impl BackgroundTasks<'_> {
             if is_peer != Ok(true) {
                 continue;
             }
-            let (jobs, spec) = (self.jobs.clone(), self.spec.clone());
+            let jobs = self.jobs.clone();
+            let spec = self.spec.clone();
             let serve = async move {
                 if let Err(error) = pages::serve(stream, &jobs, &spec.folder, &spec.path).await {
                     debug!(peer = %peer.short(), %error, "page comparison failed");

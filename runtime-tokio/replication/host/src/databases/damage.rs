@@ -107,7 +107,8 @@ impl DamageReporter {
         warn!(app = %self.app, file = %file.display(), what, is_repaired, "found a damaged file");
         self.log.0.send_modify(|all| {
             let id = all.back().map_or(0, |(_, last)| last.id) + 1;
-            let (app, file) = (self.app.clone(), file.to_owned());
+            let app = self.app.clone();
+            let file = file.to_owned();
             let what = what.to_owned();
             let damage = Damage { id, app, file, what, is_repaired, is_abandoned: false };
             all.push_back((self.folder.clone(), damage));

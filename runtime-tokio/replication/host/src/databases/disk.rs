@@ -103,7 +103,8 @@ fn classify_io(error: &io::Error, path: &Path) -> FileError {
 
 impl DatabaseDisk {
     pub(crate) fn new(folder: &Path, path: &Path) -> DatabaseDisk {
-        let (folder, path) = (folder.to_owned(), path.to_owned());
+        let folder = folder.to_owned();
+        let path = path.to_owned();
         DatabaseDisk {
             folder,
             path,
@@ -444,7 +445,8 @@ impl Disk<DatabaseError> for DatabaseDisk {
         let capture = self.capture.as_mut().expect("the file is followed");
         let change = capture.poll(reach).map_err(|error| classify(&error, &self.path))?;
         let Some(change) = change else { return Ok(None) };
-        let (position, mut body) = (change.position(), Vec::new());
+        let position = change.position();
+        let mut body = Vec::new();
         if change.bytes() <= MAX_BODY {
             let written = change.write(quorate_runtime_tokio::host::wall().0, body);
             body = written.map_err(|error| FileError {

@@ -173,7 +173,8 @@ impl BackgroundTasks<'_> {
                 if !damage.unrepaired().is_empty() {
                     past = None;
                     recorder = Recorder::default();
-                    let (path, damage) = (self.spec.history_dir.clone(), damage.clone());
+                    let path = self.spec.history_dir.clone();
+                    let damage = damage.clone();
                     blocking(move || repair(&path, &damage)).await?;
                 }
                 if past.is_none() || recorder.needs_state(position) {

@@ -113,7 +113,8 @@ impl Edge for ReplicaEdge {
                 info!(token, "another node has taken over the database");
             }
             ReplicaEvent::Copy(Event::Replaced { from, to, aside }) => {
-                let (from, to) = (from.position.txid, to.position.txid);
+                let from = from.position.txid;
+                let to = to.position.txid;
                 info!(from, to, aside, "replacing the database replica with another node's state");
             }
             _ => {}
@@ -144,7 +145,8 @@ impl Edge for ReplicaEdge {
             return;
         }
         // If the file thread has failed, that is reported elsewhere.
-        let (record, redo) = (Box::new(record.clone()), self.restoring);
+        let record = Box::new(record.clone());
+        let redo = self.restoring;
         let _ = self.jobs.send(Job::Record { position, record, redo });
     }
 }

@@ -171,7 +171,8 @@ impl DatabaseSpec {
         definition: &Definition,
         name: &Name,
     ) -> Option<DatabaseSpec> {
-        let (app, database) = (&definition.name, definition.database.get(name)?);
+        let app = &definition.name;
+        let database = definition.database.get(name)?;
         let below = |what| node_context.folder.join(app.as_str()).join(what).join(name.as_str());
         Some(DatabaseSpec {
             app: app.clone(),

@@ -89,7 +89,8 @@ pub fn apply_ownership(path: &Path, owner: &FileOwner) -> io::Result<()> {
 
 /// Copies the mode of `from` to `to`, and also the owner if the node's user is permitted to.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (fs::metadata(from)?, open(to)?);
+    let from = fs::metadata(from)?;
+    let to = open(to)?;
     to.set_permissions(Permissions::from_mode(mode(&from, from.mode())))?;
     let _ = fchown(&to, Some(from.uid()), Some(from.gid()))
         .or_else(|_| fchown(&to, None, Some(from.gid())));

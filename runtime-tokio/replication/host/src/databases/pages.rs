@@ -72,7 +72,8 @@ fn check_free_space(path: &Path, size: u64) -> io::Result<()> {
     if lacks <= free {
         return Ok(());
     }
-    let (lacks, free) = (lacks.div_ceil(MB), free / MB);
+    let lacks = lacks.div_ceil(MB);
+    let free = free / MB;
     let what = format!("no space left: {lacks} MB more are needed, and {free} MB are free");
     Err(io::Error::new(io::ErrorKind::StorageFull, what))
 }
@@ -137,7 +138,8 @@ fn admit(change: &[u8], path: &Path) -> io::Result<u64> {
 }
 
 fn progress(received: u64, size: u64) -> String {
-    let (received, size) = (received / MB, size.div_ceil(MB));
+    let received = received / MB;
+    let size = size.div_ceil(MB);
     format!("copying: received {received} MB (compressed) of a {size} MB database")
 }
 
@@ -228,7 +230,8 @@ async fn receive_change(
     report: &impl Fn(String),
 ) -> io::Result<()> {
     let mut chunk = transfer.read(ltx::HEADER).await?;
-    let (size, to) = (admit(&chunk, path)?, to.to_owned());
+    let size = admit(&chunk, path)?;
+    let to = to.to_owned();
     // A cancelled transfer may still write to its own file.
     let create = move || mark::remove(&to).and_then(|()| fs::create_new(&to));
     let mut file = PacedFile::new(spawn_blocking(create).await??);
@@ -264,7 +267,8 @@ impl Write for ChunkWriter {
 
 /// Reads the checksums of a peer's pages, and whether it accepts drafts.
 async fn read_request(transfer: &mut Transfer) -> io::Result<(Pages, bool)> {
-    let (size, count) = (transfer.read_u32().await?, transfer.read_u32().await?);
+    let size = transfer.read_u32().await?;
+    let count = transfer.read_u32().await?;
     if count > MAX_PAGES {
         return Err(io::Error::other("the peer's database has too many pages"));
     }

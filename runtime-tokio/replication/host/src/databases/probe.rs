@@ -42,7 +42,8 @@ impl Database {
         &self,
         definition: Option<&Definition>,
     ) -> impl Future<Output = Result<Output>> + Send + use<> {
-        let (spec, open) = (self.spec.clone(), self.open.clone());
+        let spec = self.spec.clone();
+        let open = self.open.clone();
         let files =
             definition.iter().filter(|it| it.is_archive(&spec.name)).flat_map(|it| &it.files);
         let files = files.map(|it| path_of(&self.node_context.folder, &spec.app, it));

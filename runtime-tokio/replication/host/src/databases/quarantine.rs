@@ -47,7 +47,8 @@ pub(crate) fn replace(path: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
         // Use a hard link, so that a database exists at `path` at all times.
         fs::hard_link(path, &quarantined)?;
     }
-    let (log, index) = (with_suffix(path, "-wal"), with_suffix(path, "-shm"));
+    let log = with_suffix(path, "-wal");
+    let index = with_suffix(path, "-shm");
     if fs::lookup(&log)?.is_some() {
         fs::rename(
             &log,

@@ -110,7 +110,8 @@ impl BackgroundTasks<'_> {
         entry: Option<Option<&InSync>>,
         earlier_txid: u64,
     ) -> CopyReport {
-        let (path, me) = (self.spec.path.display(), self.node_context.node.id());
+        let path = self.spec.path.display();
+        let me = self.node_context.node.id();
         let is_member = entry.flatten().is_some_and(|entry| entry.members.contains(&me));
         // Report a quarantined file until an operator removes it.
         let quarantined = found.quarantined.filter(|quarantined| quarantined.exists());
@@ -190,7 +191,8 @@ impl BackgroundTasks<'_> {
 
     /// Records the owner and mode of the database on the primary, and applies them on a replica.
     pub(super) async fn sync_ownership(&self) {
-        let (folder, path) = (&self.spec.folder, &self.spec.path);
+        let folder = &self.spec.folder;
+        let path = &self.spec.path;
         let mut context = self.context.clone();
         let mut remembered = ownership::remembered(folder);
         while let Ok(leads) =

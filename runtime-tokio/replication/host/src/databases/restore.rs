@@ -160,7 +160,8 @@ impl Database {
 
         // Run in a task, so that the restore completes even if the caller is cancelled.
         task::spawn(async move {
-            let (app, name) = (&database.spec.app, &database.spec.name);
+            let app = &database.spec.app;
+            let name = &database.spec.name;
             let campaign =
                 Campaign { priority: u8::MAX, ..Campaign::new(Key::App(app.clone()).text()) };
             let cluster = database.node_context.node.cluster();

@@ -90,7 +90,8 @@ impl DatabasePart {
             DatabasePart::Log(it) => with_kind!(it.spec, Kind => Kind::scrub_log(it, index).await),
             DatabasePart::History(it) => {
                 let folder = Folder::beside_its_writer(&it.spec.history_dir);
-                let (pass, damage) = (Arc::clone(&it.history_pass), self.damage());
+                let pass = Arc::clone(&it.history_pass);
+                let damage = self.damage();
                 blocking(move || scrub_history(&folder, &pass, index, &damage)).await
             }
             DatabasePart::Closed(it) => with_kind!(it.spec, Kind => {
@@ -132,7 +133,9 @@ pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<Database
     drop(node_context);
     let mut next = Some(0);
     while let Some(index) = next {
-        let (spec, pass, damage) = (Arc::clone(&spec), Arc::clone(&pass), damage.clone());
+        let spec = Arc::clone(&spec);
+        let pass = Arc::clone(&pass);
+        let damage = damage.clone();
         let step = blocking(move || {
             match fs::metadata(&spec.path).is_ok_and(|it| it.len() > MAX_BLOCKING_VERIFY_BYTES) {
                 true => scrub_closed(&spec, &pass, index, &damage),

@@ -115,7 +115,8 @@ impl ReplicaTask {
                 continue;
             };
             if why != last_error {
-                let (app, database) = (&self.spec.app, &self.spec.name);
+                let app = &self.spec.app;
+                let database = &self.spec.name;
                 warn!(%app, %database, why, "a database replica has failed");
                 last_error.clone_from(&why);
             }
@@ -152,8 +153,8 @@ impl ReplicaTask {
 
     /// Waits until the replica is paused, or is not. Also returns once the last handle is dropped.
     async fn until_paused_is(&self, wanted: bool) {
-        let (mut paused, mut handles) =
-            (self.node_context.paused.subscribe(), self.handles.clone());
+        let mut paused = self.node_context.paused.subscribe();
+        let mut handles = self.handles.clone();
         tokio::select! {
             _ = paused.wait_for(|folders| folders.contains(&self.spec.folder) == wanted) => {}
             _ = handles.changed() => {}
@@ -182,9 +183,11 @@ impl ReplicaTask {
         let (jobs, todo) = channel();
         let opening = next_opening();
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
-        let (progress, waiting) = (edge.progress.subscribe(), Arc::clone(&edge.waiting));
+        let progress = edge.progress.subscribe();
+        let waiting = Arc::clone(&edge.waiting);
         let mut overrun = edge.overrun.subscribe();
-        let (room, storage) = (room_of(spec), open_log(&spec.folder, Storage::open).await?);
+        let room = room_of(spec);
+        let storage = open_log(&spec.folder, Storage::open).await?;
         let log = storage.probe();
         let setup = Setup {
             machine,
@@ -325,7 +328,8 @@ fn spawn_locked<T: Send + 'static>(
     lock: &Arc<File>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<oneshot::Receiver<T>> {
-    let ((end, ended), lock) = (oneshot::channel(), Arc::clone(lock));
+    let (end, ended) = oneshot::channel();
+    let lock = Arc::clone(lock);
     let run = move || {
         let _lock = lock;
         let _ = end.send(work());

@@ -82,12 +82,14 @@ impl Database {
     }
 
     async fn snapshot_in_sync(&self, to: &Path) -> Result<Pages> {
-        let (app, name) = (&self.spec.app, &self.spec.name);
+        let app = &self.spec.app;
+        let name = &self.spec.name;
         let view = Registry::new(self.node_context.node.cluster()).view().await?;
         if view.app(app).and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.owns()) {
             return Err(DatabaseError::OtherZone(app.clone()));
         }
-        let (me, replicas) = (self.node_context.node.id(), Replicas::of(&view, app, name));
+        let me = self.node_context.node.id();
+        let replicas = Replicas::of(&view, app, name);
         // Before the first start there are no acknowledged commits, so any file is acceptable.
         if replicas.primary().is_some() && !replicas.is_in_sync(me) {
             return Err(DatabaseError::NotInSync { app: app.clone(), name: name.clone() });
@@ -132,7 +134,8 @@ impl Database {
         max_bytes: u64,
     ) -> Result<Option<(Vec<u8>, Pages)>> {
         let OpenReplica { jobs, .. } = OpenReplica::of(self)?;
-        let (now, spec) = (run_job(&jobs, Job::Sums).await?, Arc::clone(&self.spec));
+        let now = run_job(&jobs, Job::Sums).await?;
+        let spec = Arc::clone(&self.spec);
         let differs = |(at, sum): &(usize, &u64)| since.sums.get(*at) != Some(sum);
         if now.sums.iter().enumerate().filter(differs).count() as u64 * u64::from(now.size)
             > max_bytes
@@ -167,7 +170,8 @@ impl Database {
         let OpenReplica { jobs, .. } = OpenReplica::of(self)?;
         // The thread replies once it has opened the file.
         run_job(&jobs, Job::Sums).await?;
-        let (path, scratch) = (self.spec.path.clone(), quarantine::with_suffix(to, ".pages"));
+        let path = self.spec.path.clone();
+        let scratch = quarantine::with_suffix(to, ".pages");
         let gather = move || {
             let scratch_file = create(&scratch)?;
             fs::remove_file(&scratch)?;

@@ -24,8 +24,9 @@ pub async fn promote(
     options: Options,
 ) -> Result<Outcome, ClusterError> {
     let mut promotion = Promotion::new(node.id(), name.clone(), options);
-    let (clock, mut calls, mut probes) =
-        (Clock::start(), Calls::new(node.cluster()), JoinSet::new());
+    let clock = Clock::start();
+    let mut calls = Calls::new(node.cluster());
+    let mut probes = JoinSet::new();
     let mut input = Input::Start;
     loop {
         let cx = Cx { me: node.id(), now: clock.now(), wall: wall(), entropy: 0 };

@@ -196,7 +196,8 @@ impl Worker {
     }
 
     async fn scrub(&mut self, index: u64) -> Progress {
-        let (ordinal, page) = (index >> INDEX_BITS, index & ((1 << INDEX_BITS) - 1));
+        let ordinal = index >> INDEX_BITS;
+        let page = index & ((1 << INDEX_BITS) - 1);
         let Some(name) = self.files.keys().nth(ordinal as usize).cloned() else {
             let Some((_, volume)) = &self.volume else { return Ok((0, None)) };
             let (bytes, next) = volume.scrub(page).await?;

@@ -73,7 +73,8 @@ type Received = (NodeId, Box<ZoneRequest>, IncomingRequest);
 pub fn listen(streams: &Streams) -> (mpsc::Receiver<Received>, AbortOnDropHandle<()>) {
     let (sender, requests) = mpsc::channel(MAX_STREAMS);
     let accept = |room, limit| {
-        let (mut incoming, sender) = (streams.listen(room), sender.clone());
+        let mut incoming = streams.listen(room);
+        let sender = sender.clone();
         let permits = Arc::new(Semaphore::new(limit));
         async move {
             while let Some((peer, mut stream)) = incoming.next().await {
@@ -88,7 +89,8 @@ pub fn listen(streams: &Streams) -> (mpsc::Receiver<Received>, AbortOnDropHandle
             }
         }
     };
-    let (control, tunnels) = (accept(ROOM, MAX_STREAMS), accept(TUNNEL_ROOM, MAX_TUNNELS));
+    let control = accept(ROOM, MAX_STREAMS);
+    let tunnels = accept(TUNNEL_ROOM, MAX_TUNNELS);
     (
         requests,
         AbortOnDropHandle::new(task::spawn(async {
@@ -135,8 +137,8 @@ impl IncomingRequest {
             };
             program.set_nodelay(true)?;
             write_messages(&mut stream, &[ZoneResponse::Connected]).await?;
-            let ((mut request, mut to_caller), (mut response, mut to_program)) =
-                (split(stream), split(program));
+            let (mut request, mut to_caller) = split(stream);
+            let (mut response, mut to_program) = split(program);
             tokio::select! {
                 copied = copy(&mut response, &mut to_caller) => drop(copied?),
                 // After a write error, the program may still have sent an early response.
