@@ -100,6 +100,7 @@ fn extract_archive(input: &mut BufReader<&File>, image: &File) -> Result<(), Arc
             read => Ok((read.map(|()| buffer)?, input.fill_buf()?.is_empty())),
         }
     };
+
     read(MAGIC.len())?;
     let mut root = 0_u64;
     let mut is_increment = false;
@@ -114,9 +115,12 @@ fn extract_archive(input: &mut BufReader<&File>, image: &File) -> Result<(), Arc
             }
             continue;
         }
+
         let (bytes, _) = read(length.min(MAX_PATCH_BYTES))?;
         let patch = Patch::decode(bytes.into()).filter(|patch| patch.damaged().next().is_none());
         let patch = patch.ok_or(ArchiveError::Damaged)?;
+
+        // The root is the sum of all blocks' checksums, so each block replaces its old term.
         for (block, sum, _) in patch.blocks() {
             let mut old = [0; BLOCK_BYTES];
             if is_increment {

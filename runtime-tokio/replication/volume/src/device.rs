@@ -44,7 +44,9 @@ pub trait Device: Send + Sync + 'static {
 #[derive(Debug, Default)]
 struct BusyTime {
     requests: usize,
+    /// When the present busy period began. Invariant: `Some` exactly while `requests > 0`.
     since: Option<Instant>,
+    /// The sum of the periods that have ended.
     earlier: Duration,
 }
 
@@ -72,8 +74,9 @@ pub struct Live {
     volume: Volume,
     session: Session,
     busy: Mutex<BusyTime>,
-    /// The number of writes that [may have committed](ext4::may_commit), and of those that are durable.
+    /// The number of writes that [may have committed](ext4::may_commit). Each counts once the replica has it.
     commits: AtomicU64,
+    /// How many of them are durable. Invariant: `durable_commits <= commits`, and neither decreases.
     durable_commits: AtomicU64,
     meter: Mutex<Meter>,
 }
@@ -131,8 +134,11 @@ impl Live {
             busy.requests += 1;
             busy.since.get_or_insert_with(Instant::now);
         }
+
         let result = self.repeat(attempt);
+
         let mut busy = busy();
+        debug_assert!(busy.since.is_some(), "a request is within a busy period");
         busy.requests -= 1;
         if busy.requests == 0 {
             let spent = busy.since.take().map_or(Duration::ZERO, |since| since.elapsed());
@@ -175,11 +181,13 @@ impl Device for Live {
     }
 
     fn flush(&self) -> Result<(), Refusal> {
+        // Read before the flush, which may not cover a later write.
         let commits = self.commits.load(Ordering::SeqCst);
         if commits <= self.durable_commits.load(Ordering::SeqCst) {
             let is_attached = self.volume.lock()?.replica.is_attached(self.session);
             return is_attached.then_some(()).ok_or(Refusal::Fenced);
         }
+
         let began = Instant::now();
         let covered = self.meter().unflushed.take();
         self.flush_all()?;

@@ -22,10 +22,12 @@ const PERMANENT: [File; 6] =
 #[derive(Clone, Debug)]
 pub struct Files {
     directory: PathBuf,
+    /// Invariant: it has every file in [`PERMANENT`].
     permanent: BTreeMap<File, Arc<fs::File>>,
-    /// The undo file that was used last.
+    /// The undo file that was used last. Invariant: never the seed, which others replace.
     recent: Option<(File, Arc<fs::File>)>,
-    /// Whether an undo file was created since the directory's last fsync.
+    /// Whether an undo file was created since the directory's last fsync. Invariant: `false` after a successful
+    /// [`Disk::sync`], so a synced file also has a durable name.
     has_new_name: bool,
 }
 
@@ -90,6 +92,7 @@ impl Files {
         if let Some(open) = self.permanent.get(&file).or(recent) {
             return Ok(Some(Arc::clone(open)));
         }
+
         let path = self.path(file);
         let opened = match open(&path, false) {
             Err(error) if error.kind() == ErrorKind::NotFound && creates => {
@@ -102,6 +105,7 @@ impl Files {
             }
             opened => opened,
         };
+
         let opened = opened.map_err(failed(file))?;
         // Others replace the seed.
         if file != File::Seed {
@@ -148,6 +152,7 @@ impl Disk for Files {
             buffer.fill(0);
             return Ok(());
         };
+
         match read_padded(&open, offset, buffer) {
             // A bad sector is damage, which the checksums find. The blocks around it may be readable.
             Err(error) if error.raw_os_error() == Some(EIO) && file != File::Seed => {

@@ -35,6 +35,7 @@ struct Served(Arc<dyn Device>);
 pub fn serve(device: Arc<dyn Device>, directory: &Path) -> io::Result<PathBuf> {
     // `mount` reuses a loop device whose file has the same name, even that of a dead connection.
     let name = format!("image-{:x}", getrandom::u64().map_err(io::Error::other)?);
+
     // The last process of a mount namespace unmounts the volumes as it exits, before its files are closed, and
     // would wait forever for its own connection. This file keeps the namespace until they are.
     let namespace = File::open("/proc/self/ns/mnt")?;
@@ -42,11 +43,13 @@ pub fn serve(device: Arc<dyn Device>, directory: &Path) -> io::Result<PathBuf> {
     let options = format!("fd={},rootmode=40700,user_id=0,group_id=0", connection.as_raw_fd());
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("quorate"), directory, Some("fuse.quorate"), flags, Some(options.as_str()))?;
+
     let mut config = Config::default();
     config.n_threads = Some(THREADS);
     // The loop device's requests have the credentials of whoever uses the volume. The directory's
     // parent keeps other users from the file.
     let session = Session::from_fd(Served(device), connection.into(), SessionACL::All, config)?;
+
     // It ends with an error after an abort, which the users of the file see for themselves.
     let run = move || drop((session.run(), namespace));
     thread::Builder::new().name("volume-device".to_owned()).spawn(run)?;

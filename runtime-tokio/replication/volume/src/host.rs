@@ -63,11 +63,14 @@ type Queues = (SyncSender<Input>, Sender<StoreTask>);
 pub(crate) struct State {
     pub(crate) replica: Replica,
     files: Files,
+    /// Invariant: empty between calls, unless the replica has stopped.
     outputs: Vec<Output>,
-    /// The files for the log's fsync, unless one is in progress.
+    /// The files for the log's fsync, unless one is in progress. Invariant: only the thread that has taken
+    /// them syncs, so fsyncs never overlap.
     sync_files: Option<Files>,
     /// The number of threads that wait for [`Shared::changed`].
     sleepers: usize,
+    /// Differs in each call.
     entropy: u64,
 }
 
@@ -84,7 +87,7 @@ struct Shared {
     changed: Condvar,
     /// The queues of the threads, until the replica has stopped. It has a lock of its own, because that
     /// of the state may be held on a disk that hangs. It is shared, because a sender wakes a thread that
-    /// needs it at once.
+    /// needs it at once. Invariant: once `None` it stays so, and [`Volume::lock`] then fails.
     queues: RwLock<Option<Queues>>,
     listener: Box<dyn Listener>,
     files: Files,
@@ -132,6 +135,7 @@ impl Volume {
         let mut files = Files::open(directory)?;
         let Opened { replica, store, damaged, .. } =
             quorate_volume::open(&mut files, context(me, entropy), options)?;
+
         let (inputs, queued_inputs) = mpsc::sync_channel(MAX_INPUTS);
         let (tasks, queued_tasks) = mpsc::channel();
         let state = State {
@@ -150,6 +154,7 @@ impl Volume {
             listener,
             files,
         }));
+
         volume.spawn("volume", &guard, move |volume| volume.serve_inputs(&queued_inputs))?;
         volume.spawn("volume-store", &guard, move |volume| {
             volume.serve_store(store, &queued_tasks)
@@ -259,6 +264,7 @@ impl Volume {
         let result =
             work(&mut state.replica, &mut Io::new(cx, &mut state.files, &mut state.outputs));
         let value = result.map_err(Failure::from).inspect_err(|failure| self.fail(failure))?;
+
         for output in state.outputs.drain(..) {
             match output {
                 Output::Send(to, message) => self.0.listener.send(to, message),
@@ -292,7 +298,9 @@ impl Volume {
             sync.run(&mut files)
                 .map_err(Failure::from)
                 .inspect_err(|failure| self.fail(failure))?;
+
             state = self.lock()?;
+            debug_assert!(state.sync_files.is_none(), "fsyncs never overlap");
             state.sync_files = Some(files);
             self.call(&mut state, |replica, io| replica.on_synced(io, sync))?;
             if state.sleepers > 0 {
@@ -309,18 +317,23 @@ impl Volume {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 received => received.ok(),
             };
+
             let mut state = self.lock()?;
             for input in first.into_iter().chain(inputs.try_iter()).take(MAX_GROUP) {
                 self.call(&mut state, input)?;
             }
+
             let now = Time(boot_ns() / 1_000);
             if state.replica.deadline().is_some_and(|at| at <= now) {
                 self.call(&mut state, Replica::on_tick)?;
             }
+
             let state = self.sync(state)?;
             self.0.listener.on_turn(&state.replica);
+
             let left = state.replica.deadline().map(|at| Duration::from_micros(at.since_us(now)));
             sleep = left.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
+
             let has_sleepers = state.sleepers > 0;
             drop(state);
             if has_sleepers {

@@ -20,7 +20,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 pub struct Scratch {
     view: View,
     file: File,
-    /// The blocks that `file` has.
+    /// The blocks that `file` has. Invariant: each is whole there, at its own offset.
     written: Mutex<BTreeSet<u32>>,
 }
 

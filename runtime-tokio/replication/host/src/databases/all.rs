@@ -97,6 +97,7 @@ impl Databases {
             .database
             .keys()
             .filter_map(|name| DatabaseSpec::of(&self.node_context, definition, name));
+
         let open = |spec: DatabaseSpec| {
             let keys = Some(self.keys.clone());
             let context = Context {
@@ -105,6 +106,7 @@ impl Databases {
                 ..Context::default()
             };
             let database = Database::open(self.node_context.clone(), spec, context, keys);
+
             let mut status = database.status.clone();
             let changes = self.changes.clone();
             let app = app.clone();
@@ -113,6 +115,7 @@ impl Databases {
             });
             (database, None)
         };
+
         self.all.insert(app.clone(), specs.map(open).collect());
         self.published.send_modify(|all| drop(all.insert(app.clone(), self.of(app))));
     }

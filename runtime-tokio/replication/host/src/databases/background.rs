@@ -68,12 +68,14 @@ impl BackgroundTasks<'_> {
         let streams = self.node_context.streams();
         let mut last = None;
         let mut patience = FIRST_PATIENCE;
+
         loop {
             let next = progress
                 .wait_for(|progress| progress.fetch.is_some() && progress.fetch != last)
                 .await;
             let Ok(Some((ticket, from))) = next.map(|progress| progress.fetch) else { return };
             last = Some((ticket, from));
+
             let report = |copying: String| self.found.send_modify(|found| found.copying = copying);
             let bring = async {
                 let address = self.node_context.address_of(from, self.room).await;
@@ -86,11 +88,13 @@ impl BackgroundTasks<'_> {
                 let paths = (self.spec.folder.as_path(), self.spec.path.as_path());
                 pages::fetch(stream, pages, paths, patience, report).await
             };
+
             let superseded = async { drop(progress.wait_for(|it| it.fetch != last).await) };
             let found = tokio::select! {
                 found = bring => found,
                 () = superseded => Err(io::Error::other("the pages are no longer needed")),
             };
+
             patience = match &found {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                     (2 * patience).min(pages::MAX_PATIENCE)
@@ -98,6 +102,7 @@ impl BackgroundTasks<'_> {
                 Err(_) => patience,
                 Ok(_) => FIRST_PATIENCE,
             };
+
             let is_full =
                 matches!(&found, Err(error) if error.kind() == io::ErrorKind::StorageFull);
             report(match &found {
@@ -111,6 +116,7 @@ impl BackgroundTasks<'_> {
                 let other = progress.wait_for(|progress| progress.fetch != last);
                 let _ = timeout(DISK_FULL_DELAY, other).await;
             }
+
             if let Err(error) = &found {
                 debug!(from = %from.short(), %error, "page comparison failed");
             }
@@ -127,11 +133,13 @@ impl BackgroundTasks<'_> {
         let streams = self.node_context.streams();
         let mut incoming = streams.listen(&format!("{}-pages", self.room));
         let mut transfers = SortedMap::new();
+
         while let Some((peer, stream)) = incoming.next().await {
             let is_peer = self.handle.with_edge(move |edge, _| edge.peers.contains(&peer)).await;
             if is_peer != Ok(true) {
                 continue;
             }
+
             let jobs = self.jobs.clone();
             let spec = self.spec.clone();
             let serve = async move {
@@ -147,12 +155,14 @@ impl BackgroundTasks<'_> {
     pub(super) async fn maintain_connections(&self) {
         let mut context = self.context.clone();
         let mut dialled = SortedMap::<NodeId, String>::new();
+
         if !self.failed.is_empty() {
             // Connect only once the file has been read. Otherwise commits would wait for a replica
             // that keeps failing.
             let mut ready = self.found.subscribe();
             let _ = ready.wait_for(|found| found.status.read).await;
         }
+
         loop {
             let peers = context.borrow_and_update().others.peers.clone();
             let mut now = SortedMap::new();
@@ -161,6 +171,7 @@ impl BackgroundTasks<'_> {
                     now.insert(*peer, address);
                 }
             }
+
             let before = std::mem::replace(&mut dialled, now.clone());
             let align = move |edge: &mut ReplicaEdge, actions: &mut Actions<'_, ReplicaMachine>| {
                 for removed in edge.peers.difference(&peers) {
@@ -179,6 +190,7 @@ impl BackgroundTasks<'_> {
             if self.handle.with_edge(align).await.is_err() {
                 return;
             }
+
             tokio::select! {
                 () = sleep(POLL_INTERVAL) => {}
                 Ok(()) = context.changed() => {}

@@ -26,6 +26,7 @@ impl BackgroundTasks<'_> {
         let mut since = None;
         let mut may_fill = true;
         let mut draft = None;
+
         while !matches!(*entry.borrow(), Some(Some(_))) {
             let why = match self.decide().await {
                 Some((Creation::Create, Some(files)))
@@ -54,9 +55,11 @@ impl BackgroundTasks<'_> {
                     None
                 }
             };
+
             self.found.send_modify(|found| found.not_created = why);
             sleep(POLL_INTERVAL).await;
         }
+
         drop(draft);
         self.found.send_modify(|found| found.not_created = None);
         std::future::pending::<()>().await;
@@ -67,11 +70,13 @@ impl BackgroundTasks<'_> {
         if self.found.borrow().status.exists {
             return None;
         }
+
         let node = &self.node_context.node;
         let registry = Registry::new(node.cluster());
         let view = registry.view().await.ok()?;
         let unreachable =
             registry.unreachable().await.ok()?.into_iter().find(|it| !view.is_up(*it));
+
         let definition = &view.app(&self.spec.app)?.definition;
         let files = directories(&self.node_context.folder, node.id(), definition);
         let files = files.filter(|_| definition.is_archive(&self.spec.name));
@@ -79,6 +84,7 @@ impl BackgroundTasks<'_> {
             let has_files = blocking(move || Ok(files.has_files())).await.ok()?;
             self.found.send_modify(|found| found.has_files = has_files);
         }
+
         Some((
             first_start::decide(&view, (&self.spec.app, &self.spec.name), node.id(), unreachable),
             files,
@@ -98,6 +104,7 @@ impl BackgroundTasks<'_> {
             }
             if wanted.is_closed() { Err("the replica is closing".to_owned()) } else { Ok(()) }
         };
+
         let filled = blocking(move || Ok(Draft::filled(&files, &mut progress)?)).await;
         self.found.send_modify(|found| found.copying.clear());
         filled

@@ -33,7 +33,9 @@ const COUNTERS: [u64; 2] = [24, 40];
 pub(crate) struct DatabaseDisk {
     pub(crate) folder: PathBuf,
     pub(crate) path: PathBuf,
+    /// The open file, while no program has it.
     replica: Option<Replica>,
+    /// The open file, while a program has it. `follow` turns `replica` into this.
     capture: Option<Capture>,
     /// The file's metadata after it was opened, or after the last applied change.
     written: Option<Stamp>,
@@ -42,9 +44,11 @@ pub(crate) struct DatabaseDisk {
     /// The last captured state, from when a program's file is released until it is taken.
     released: Option<Captured>,
     /// The record as this disk has last written or checked it. Later damage to its file changes nothing.
+    /// Invariant: `None` from the start of a write until that has succeeded.
     record: Option<ReplicaRecord>,
     /// Whether this disk has removed the state files.
     is_migrated: bool,
+    /// Whether an error has shown that a retry would fail too. Invariant: it is never cleared.
     has_found_damage: bool,
 }
 
@@ -59,6 +63,7 @@ fn stamp(path: &Path) -> Option<Stamp> {
 fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
     let file = fs::open(path)?;
     let metadata = file.metadata()?;
+
     let nanos = |time: io::Result<SystemTime>| {
         let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         since.map_or(0, |since| since.as_nanos() as u64)
@@ -70,6 +75,7 @@ fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
             read => read.map(|()| u32::from_be_bytes(bytes)),
         }
     };
+
     Ok(Fingerprint {
         identity: (metadata.ino(), nanos(metadata.created())),
         version: (metadata.len(), nanos(metadata.modified())),
@@ -442,9 +448,11 @@ impl Disk<DatabaseError> for DatabaseDisk {
             Reach::Committed => quorate_database::Reach::Committed,
             Reach::Written => quorate_database::Reach::Written,
         };
+
         let capture = self.capture.as_mut().expect("the file is followed");
         let change = capture.poll(reach).map_err(|error| classify(&error, &self.path))?;
         let Some(change) = change else { return Ok(None) };
+
         let position = change.position();
         let mut body = Vec::new();
         if change.bytes() <= MAX_BODY {

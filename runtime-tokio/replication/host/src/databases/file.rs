@@ -30,6 +30,7 @@ pub(super) struct FileThread {
     pub(super) disk: DatabaseDisk,
     pub(super) handle: Handle<ReplicaEdge>,
     pub(super) runtime: tokio::runtime::Handle,
+    /// See [`ReplicaEdge::waiting`].
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) found: watch::Sender<FileReport>,
     pub(super) damage: DamageReporter,
@@ -76,12 +77,14 @@ impl FileThread {
                 None
             }
         });
+
         // If the record is lost, starting fails.
         self.disk.check_record(&self.damage)?;
         if let Some(recovery) = file.start(&mut self, mark, redo)? {
             info!("{} {recovery}", self.disk.path.display());
             return Ok(());
         }
+
         loop {
             let wait = Duration::from_micros(file.poll_interval_us());
             let left = wait.saturating_sub(polled_at.elapsed());
@@ -97,6 +100,7 @@ impl FileThread {
                 Ok(job) => self.answer(&mut file, job)?,
                 Err(RecvTimeoutError::Timeout) => {}
             }
+
             if polled_at.elapsed() >= wait {
                 let now = Time(started_at.elapsed().as_micros() as u64);
                 if let Some(recovery) = file.tick(&mut self, now)? {

@@ -79,12 +79,15 @@ pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool> {
 fn repair(path: &Path, damage: &DamageReporter) -> Result<()> {
     let last_id = damage.last_id();
     let files: Vec<_> = damage.unrepaired().into_iter().map(|damage| damage.file).collect();
+
     let folder = Folder::open(path)?;
     folder.discard(&files)?;
+
     let mut timeline = timeline(path, 0)?;
     let newest = folder.states().ok().and_then(|states| states.last().copied());
     timeline.truncate(newest.unwrap_or_default());
     mark::write_json(path, TIMELINE, &timeline)?;
+
     damage.repaired(last_id);
     Ok(())
 }
@@ -155,20 +158,24 @@ impl BackgroundTasks<'_> {
         let mut recorder = Recorder::default();
         let mut last_error = String::new();
         let mut compacted_at = Instant::now();
+
         let damage = self.spec.history_damage(self.node_context);
         let requests = &self.node_context.restore_points;
         let is_ours = |(directory, _): &(PathBuf, _)| *directory == self.spec.history_dir;
         let mut waiting = Vec::new();
+
         loop {
             requests.send_if_modified(|all| {
                 waiting.extend(all.extract_if(.., |request| is_ours(request)));
                 false
             });
+
             let Some(position) = self.position_if_in_sync(cluster).await else {
                 recorder.on_out_of_sync();
                 sleep(IN_SYNC_POLL_INTERVAL).await;
                 continue;
             };
+
             let done = async {
                 if !damage.unrepaired().is_empty() {
                     past = None;
@@ -177,16 +184,20 @@ impl BackgroundTasks<'_> {
                     let damage = damage.clone();
                     blocking(move || repair(&path, &damage)).await?;
                 }
+
                 if past.is_none() || recorder.needs_state(position) {
                     self.record_state(&mut past).await?;
                 }
+
                 let now = Time(boot_ns() / 1_000);
                 let state = past.as_ref().map_or(0, Past::last);
                 self.confirm(recorder.check(now, wall(), state, position)).await
             };
+
             let result = done.await.map_err(Arc::new);
             // The caller may have been cancelled.
             waiting.drain(..).for_each(|(_, reply)| drop(reply.send(result.clone())));
+
             match result {
                 Ok(()) => last_error.clear(),
                 Err(error) => {
@@ -202,10 +213,12 @@ impl BackgroundTasks<'_> {
                     recorder = Recorder::default();
                 }
             }
+
             if compacted_at.elapsed() >= COMPACT_INTERVAL {
                 compacted_at = Instant::now();
                 self.compact_history(&mut past).await;
             }
+
             let requested =
                 async { drop(requests.subscribe().wait_for(|all| all.iter().any(is_ours)).await) };
             if timeout(Duration::from_millis(CHECK_INTERVAL_MS), requested).await.is_err() {
@@ -259,6 +272,7 @@ impl BackgroundTasks<'_> {
         let gather = move || {
             let past = before.map_or_else(|| open(&path), Ok)?;
             let theirs = past.pages();
+
             // The pages are written twice: to a temporary file, and to the history.
             let size = 2 * theirs.lacks(&sums);
             let (free, all) = disk_space(&database).unwrap_or((u64::MAX, 0));
@@ -266,15 +280,18 @@ impl BackgroundTasks<'_> {
             if free < size + reserve {
                 return Err(DatabaseError::NoSpace { reserve_bytes: reserve });
             }
+
             let gathered = fs::create(&scratch_path).and_then(|file| {
                 fs::remove_file(&scratch_path)?;
                 Gathered::among(&database, theirs, Some(&sums), file)
             });
             Ok((past, gathered?))
         };
+
         let (mut found, gathered) = blocking(gather).await?;
         let gathered =
             run_job(self.jobs, |reply| Job::Snapshot { gathered, alone: false, reply }).await?;
+
         let add = move || Ok(found.add(gathered).map(|()| found)?);
         *past = Some(blocking(add).await?);
         Ok(())
@@ -284,12 +301,14 @@ impl BackgroundTasks<'_> {
         let Ok(release_ms) = release_point_ms(self.node_context, self.spec).await else { return };
         let release_ms = release_ms.unwrap_or(0);
         let Some(now) = past.take() else { return };
+
         let keep = self.spec.retention;
         let day = Duration::from_secs(24 * 3_600);
         let tiers = self.context.borrow().tiers;
         let single =
             tiers.seconds.map_or(Retention::default().single, |it| Duration::from_millis(it.0));
         let retention = Retention { single, snapshots: keep.min(day), keep };
+
         let tidied = spawn_blocking(move || {
             // The next check reports a timeline that cannot be read.
             let Ok(timeline) = timeline(now.folder().path(), 0) else { return (Ok(()), now) };
@@ -303,6 +322,7 @@ impl BackgroundTasks<'_> {
             (tidied, now)
         })
         .await;
+
         if let Ok((done, now)) = tidied {
             *past = Some(now);
             if let Err(quorate_database::Error::BadChange { path, what }) = &done {

@@ -54,13 +54,17 @@ pub(super) struct ReplicaEdge {
     pub(super) overrun: watch::Sender<bool>,
     /// The other nodes that have replicas. Only they may connect.
     pub(super) peers: BTreeSet<NodeId>,
+    /// The size of the records in the file thread's queue. Invariant: [`body_bytes`] is added before a record
+    /// is queued, and subtracted when the thread takes it.
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) log: ReplicaLog,
     jobs: Sender<Job>,
-    /// Whether the log is being replayed at startup.
+    /// Whether the log is being replayed at startup. Invariant: it is never set again, so the replayed records
+    /// precede all others in the queue.
     restoring: bool,
     file: FileStatus,
     status: watch::Sender<Option<Status>>,
+    /// Invariant: `status` is changed only while it belongs to this opening.
     opening: u64,
 }
 

@@ -42,6 +42,7 @@ pub(crate) fn examine(folder: &Path) -> Result<(LogCondition, Option<String>), S
     if !fs::has_contents(folder.join(FILE_NAME)).map_err(StorageError::Io)? {
         return Ok((LogCondition::Missing, Some(MISSING.to_owned())));
     }
+
     // redb panics on some kinds of corruption.
     let read = catch_unwind(AssertUnwindSafe(|| promised(folder)));
     let what = match read {
@@ -61,6 +62,7 @@ pub(crate) fn examine(folder: &Path) -> Result<(LogCondition, Option<String>), S
         Ok(Err(_)) => "it is corrupt".to_owned(),
         Err(_) => "its pages are inconsistent".to_owned(),
     };
+
     Ok((LogCondition::Damaged, Some(what)))
 }
 

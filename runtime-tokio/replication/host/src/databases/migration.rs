@@ -72,6 +72,7 @@ impl Migrating {
         let lock = timeout(CLOSE_TIMEOUT, serve::lock(&database.spec.folder)).await;
         let lock = lock.map_err(|_| MigrationError::InUse(name.clone()))?;
         let lock = lock.map_err(|error| MigrationError::Copy(name.clone(), error))?;
+
         blocking(move || {
             let copy = quarantine::with_suffix(database.path(), COPY_SUFFIX);
             let begin = || {
@@ -83,6 +84,7 @@ impl Migrating {
                     state.map_err(|why| MigrationError::Replica(name.clone(), Box::new(why)))?;
                 state.map_err(|why| MigrationError::Unfit(name.clone(), why))
             };
+
             // A copy that is left over is replaced by the next migration's.
             let state = begin().inspect_err(|_| drop(mark::remove(&copy)))?;
             Ok(Migrating { database, state, copy, _closed: (paused, lock) })

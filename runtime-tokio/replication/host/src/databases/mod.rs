@@ -124,6 +124,7 @@ pub struct NodeContext {
     /// The binary of the node's helper processes.
     pub binary: PathBuf,
     /// The directories of the replicas that must stay closed, whichever handle has opened them.
+    /// Invariant: each live `Paused` guard has one entry, so a directory may appear several times.
     pub paused: watch::Sender<Vec<PathBuf>>,
     pub images: quorate_programs::images::Images,
     pub damage: DamageLog,
@@ -152,13 +153,15 @@ impl NodeContext {
 struct DatabaseSpec {
     app: Name,
     name: Name,
+    /// Selects the [`LocalReplica`]. Invariant: the replica's task publishes only the matching variant of [`Open`].
     is_volume: bool,
     /// The database file. For volumes, it is where the restore of a backup leaves their archive.
     path: PathBuf,
     copies: usize,
     /// Retention period of the point-in-time history.
     retention: Duration,
-    /// Directory of the replica's log and related files.
+    /// Directory of the replica's log and related files. Invariant: a task opens the replica only while it holds
+    /// the lock on this directory.
     folder: PathBuf,
     /// Directory of the point-in-time history.
     history_dir: PathBuf,
@@ -324,6 +327,7 @@ pub fn variables(folder: &Path, definition: &Definition) -> Vec<(String, String)
             definition.container_path(settings).map_or_else(host, str::to_owned),
         )
     };
+
     let directories = (1..).zip(&definition.files).map(directory);
     let databases = definition.own_databases().map(variable);
     databases.chain(directories).chain(definition.volume.iter().map(volume)).collect()

@@ -24,6 +24,7 @@ pub(super) async fn load(context: &NodeContext, spec: &Arc<DatabaseSpec>) -> Res
         // SQLite would put its WAL next to the link's target.
         return Err(DatabaseError::Symlink(path.clone()));
     }
+
     let (log, log_damage) = open_log(folder, log_check::examine).await?;
     let mut disk = spec.disk();
     let damage = spec.damage(context);
@@ -36,6 +37,7 @@ pub(super) async fn load(context: &NodeContext, spec: &Arc<DatabaseSpec>) -> Res
         Ok((disk, is_copy, has_moved))
     };
     let (mut disk, is_copy, has_moved) = blocking(look).await?;
+
     // Most replicas open without the registry.
     let mut circumstances = Circumstances::new(log);
     if is_copy {
@@ -44,6 +46,7 @@ pub(super) async fn load(context: &NodeContext, spec: &Arc<DatabaseSpec>) -> Res
     }
     circumstances.is_new_application = has_moved && is_new_application(context, spec).await?;
     circumstances.creates_directories = path.starts_with(&context.folder);
+
     let config = Config { copies: *copies, ..Config::default() };
     let prepare = move || {
         let prepared = local::prepare(&mut disk, config, circumstances)?;
@@ -61,6 +64,7 @@ pub(super) async fn load(context: &NodeContext, spec: &Arc<DatabaseSpec>) -> Res
         }
         other => unreachable!("{other:?} is of a later version of `core`"),
     };
+
     let damage = spec.damage(context);
     match loss {
         Some(Loss::Record) => damage.found(&folder.join(record::FILE), "it is missing or damaged"),

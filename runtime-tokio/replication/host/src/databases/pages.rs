@@ -153,6 +153,7 @@ pub(crate) async fn fetch(
     report: impl Fn(String),
 ) -> io::Result<(Change, History)> {
     let mut transfer = Transfer { stream: stream.in_bulk(), patience };
+
     let fetched = async {
         let (history, received) =
             receive_drafts(&mut transfer, pages, (folder, path), &report).await?;
@@ -160,6 +161,7 @@ pub(crate) async fn fetch(
         let file = mark::fetched(folder, stand.position.checksum);
         let temp_path = folder.join("fetched.tmp");
         receive_change(&mut transfer, (&temp_path, path), received, &report).await?;
+
         let folder = folder.to_owned();
         let keep = move || {
             let header = replica::check(BufReader::new(fs::open(&temp_path)?))?;
@@ -173,6 +175,8 @@ pub(crate) async fn fetch(
         spawn_blocking(keep).await??;
         Ok((Change { stand, body: Bytes::new() }, history))
     };
+
+    // What has arrived so far is given up, so that it does not keep the disk full.
     let fetched: io::Result<_> = fetched.await;
     if fetched.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
         let files = [staged::path(folder), folder.join("fetched.tmp")];
@@ -192,11 +196,13 @@ async fn receive_drafts(
     let folder = folder.to_owned();
     let resume = move || Staged::resume(&folder, &mut pages).map(|staged| (staged, pages));
     let (staged, Pages { size, sums }) = spawn_blocking(resume).await??;
+
     let mut request = Vec::with_capacity(16 + 8 * sums.len());
     request.extend(size.to_le_bytes());
     request.extend((sums.len() as u32 + 1).to_le_bytes());
     sums.iter().chain([&ACCEPTS_DRAFTS]).for_each(|sum| request.extend(sum.to_le_bytes()));
     transfer.write(&request).await?;
+
     // One segment is written while the next arrives.
     let mut writing = spawn_blocking(move || Ok::<_, io::Error>(staged));
     let length = loop {
@@ -212,10 +218,12 @@ async fn receive_drafts(
         report(progress(staged.bytes + u64::from(length), admit(&segment, path)?));
         writing = spawn_blocking(move || staged.append(&segment));
     };
+
     if length > MAX_HISTORY {
         return Err(io::Error::other("the peer's history is too long"));
     }
     let history = decode(&transfer.read(length as usize).await?).map_err(io::Error::other)?;
+
     let staged = writing.await??;
     let received = staged.bytes;
     spawn_blocking(move || staged.finish()).await??;
@@ -232,9 +240,11 @@ async fn receive_change(
     let mut chunk = transfer.read(ltx::HEADER).await?;
     let size = admit(&chunk, path)?;
     let to = to.to_owned();
+
     // A cancelled transfer may still write to its own file.
     let create = move || mark::remove(&to).and_then(|()| fs::create_new(&to));
     let mut file = PacedFile::new(spawn_blocking(create).await??);
+
     while !chunk.is_empty() {
         let before = received / MB;
         received += chunk.len() as u64;
@@ -245,6 +255,7 @@ async fn receive_change(
         chunk = transfer.read_up_to(CHUNK_BYTES).await?;
         file = writing.await??;
     }
+
     spawn_blocking(move || file.finish().map(drop)).await?
 }
 
@@ -291,6 +302,7 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let mut transfer = Transfer { stream: stream.in_bulk(), patience: MAX_PATIENCE };
     let (mut theirs, accepts_drafts) = read_request(&mut transfer).await?;
+
     let mut now = run_job(jobs, Job::Sums).await.map_err(io::Error::other)?;
     for _ in 0..MAX_DRAFTS {
         if !accepts_drafts || theirs.lacks(&now) <= MAX_UNDRAFTED_BYTES {
@@ -308,6 +320,7 @@ pub(super) async fn serve(
         theirs = transfer.send(draft).await?;
         now = run_job(jobs, Job::Sums).await.map_err(io::Error::other)?;
     }
+
     let scratch_path = folder.join(format!("sent-{}", REQUESTS.fetch_add(1, Ordering::Relaxed)));
     let path = path.to_owned();
     let gather = move || {
@@ -316,11 +329,13 @@ pub(super) async fn serve(
         Gathered::among(&path, theirs, Some(&now), file)
     };
     let gathered = spawn_blocking(gather).await??;
+
     let complete = run_job(jobs, |reply| Job::Complete(gathered, reply)).await;
     let (gathered, history) = complete.map_err(io::Error::other)?;
     let mut encoded = Vec::new();
     encode(&history, &mut encoded);
     transfer.write(&[&(encoded.len() as u32).to_le_bytes()[..], &encoded].concat()).await?;
+
     let write = move |out| gathered.write(BufWriter::with_capacity(CHUNK_BYTES, out))?.flush();
     transfer.send(write).await?;
     transfer.stream.shutdown().await

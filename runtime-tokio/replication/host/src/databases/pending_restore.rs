@@ -68,6 +68,7 @@ impl ReplaceError {
 /// A new database whose restore has not been requested yet. Dropping it deletes the file.
 #[derive(Debug)]
 pub(super) struct Staged {
+    /// Invariant: `None` only once [`PendingRestore::insert`] has taken over the duty to delete it.
     file: Option<PathBuf>,
     /// The new contents of volumes.
     pub(super) prepared: Option<Prepared>,
@@ -99,6 +100,7 @@ pub(super) struct Replacement {
 /// The restore that waits for the program's next start, if any.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingRestore {
+    /// Invariant: it is filled only under `busy`.
     slot: Arc<Mutex<Option<Replacement>>>,
     /// Locked while the file is written or moved, because all restores use the same file name.
     pub(super) busy: Arc<tokio::sync::Mutex<()>>,

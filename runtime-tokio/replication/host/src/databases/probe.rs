@@ -49,6 +49,7 @@ impl Database {
         let files = files.map(|it| path_of(&self.node_context.folder, &spec.app, it));
         let own = spec.path.parent().into_iter().chain([spec.folder.as_path()]).map(Path::to_owned);
         let directories: Arc<[PathBuf]> = own.chain(files).collect();
+
         async move {
             // A disk that fails every write makes no more progress than one that hangs.
             loop {
@@ -58,12 +59,14 @@ impl Database {
                 }
                 sleep(RETRY_DELAY).await;
             }
+
             let is_full = move || {
                 Ok(spec.path.parent().is_some_and(|it| has_less_space(it, FULL_BELOW_BYTES)))
             };
             if blocking(is_full).await? {
                 return Ok(Output::Full);
             }
+
             let Some(Ok(open)) = open.borrow().clone() else { return Ok(Output::Done) };
             let is_isolated = match open {
                 Open::Database(database) => database.is_isolated().await,

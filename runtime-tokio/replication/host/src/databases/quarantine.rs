@@ -47,6 +47,7 @@ pub(crate) fn replace(path: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
         // Use a hard link, so that a database exists at `path` at all times.
         fs::hard_link(path, &quarantined)?;
     }
+
     let log = with_suffix(path, "-wal");
     let index = with_suffix(path, "-shm");
     if fs::lookup(&log)?.is_some() {
@@ -63,12 +64,14 @@ pub(crate) fn replace(path: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
         }
     }
     let _ = fs::remove_file(&index);
+
     if let Err(error) = fs::rename(new, path) {
         let _ = fs::rename(with_suffix(&quarantined, "-wal"), log);
         let _ = fs::rename(with_suffix(&quarantined, "-shm"), index);
         let _ = fs::remove_file(quarantined);
         return Err(error);
     }
+
     fs::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
     Ok(exists.then_some(quarantined))
 }
@@ -82,6 +85,7 @@ pub(crate) fn all(path: &Path) -> Vec<PathBuf> {
         name.starts_with(&*begin)
             && ["-wal", "-shm", ".unfinished"].iter().all(|end| !name.ends_with(end))
     };
+
     let above = path.parent().unwrap_or(Path::new("/"));
     let files = fs::read_dir(above).into_iter().flatten().flatten().filter(is_one);
     // Unlike the modification time, the change time is set when a file is renamed or linked.
@@ -89,6 +93,7 @@ pub(crate) fn all(path: &Path) -> Vec<PathBuf> {
         let metadata = file.metadata().ok()?;
         Some(((metadata.ctime(), metadata.ctime_nsec()), file.path()))
     };
+
     let mut all: Vec<_> = files.filter_map(when).collect();
     all.sort();
     all.into_iter().map(|(_, path)| path).collect()

@@ -52,13 +52,16 @@ impl BackgroundTasks<'_> {
             // Leave the previous failure's report in place until the file has been read.
             let _ = file.wait_for(|found| found.status.read).await;
         }
+
         // Measure lag against an earlier sample, so that changes in flight do not count.
         let mut earlier_txid = 0;
         let mut sampled_at = Instant::now();
         let mut has_warned = false;
+
         let damage = self.spec.damage(self.node_context);
         // Each repair begins by reopening the replica.
         let last_damage = damage.last_id();
+
         loop {
             let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
                 let copy = machine.replication();
@@ -72,26 +75,32 @@ impl BackgroundTasks<'_> {
                     short: shortage(machine, &edge.progress.borrow()),
                 }
             };
+
             let found = file.borrow().clone();
             let entry = in_sync_rx.borrow_and_update().clone();
             let Ok(status) = self.handle.query(query).await else { return };
             if found.status.read && found.status.exists && !status.is_lost {
                 damage.repaired(last_damage);
             }
+
             let reported = (found.status.read, found.status.exists, found.status.edited);
             let report =
                 self.compose(&status, found, entry.as_ref().map(Option::as_ref), earlier_txid);
+
             let waits = status.is_attached && status.short.is_some();
             if !std::mem::replace(&mut has_warned, waits) && waits {
                 warn!(app = %self.spec.app, "{}", report.why);
             }
+
             let pause =
                 if report.waits || report.lost { FAST_REPORT_INTERVAL } else { REPORT_INTERVAL };
             publish(report);
+
             if sampled_at.elapsed() >= REPORT_INTERVAL {
                 earlier_txid = status.txid;
                 sampled_at = Instant::now();
             }
+
             tokio::select! {
                 () = sleep(pause) => {}
                 Ok(()) = in_sync_rx.changed() => {}
@@ -113,6 +122,7 @@ impl BackgroundTasks<'_> {
         let path = self.spec.path.display();
         let me = self.node_context.node.id();
         let is_member = entry.flatten().is_some_and(|entry| entry.members.contains(&me));
+
         // Report a quarantined file until an operator removes it.
         let quarantined = found.quarantined.filter(|quarantined| quarantined.exists());
         let ReportFlags { reading, edited, lost, absent, failed } =
@@ -127,11 +137,13 @@ impl BackgroundTasks<'_> {
             aside: quarantined.map_or_default(|quarantined| quarantined.display().to_string()),
             ..CopyReport::default()
         };
+
         report.has_files = absent && found.has_files;
         if report.aside.is_empty() && self.spec.name.as_str() == ARCHIVE {
             let files = latest_quarantine(&self.node_context.folder.join(self.spec.app.as_str()));
             report.aside = files.map_or_default(|it| format!("{}/", it.display()));
         }
+
         let mut notes = Vec::new();
         if status.is_primary {
             let context = self.context.borrow();
@@ -143,6 +155,7 @@ impl BackgroundTasks<'_> {
                 |&(node, acked): &(NodeId, u64)| (Id(node), earlier_txid.saturating_sub(acked));
             report.behind = status.acknowledged.iter().map(lag).collect();
         }
+
         // Also report the ownership before the first start, so that the first replicas get it
         // immediately.
         let is_first =
@@ -150,6 +163,7 @@ impl BackgroundTasks<'_> {
         if found.status.exists && (status.is_primary || is_first) {
             report.ownership = ownership::describe(&self.spec.folder, &self.spec.path);
         }
+
         let cause = if let Some((have, want)) = status.short {
             let help = match report.behind.is_empty() {
                 true => "Start another node with `quorate up --apps`, or lower `copies`",
@@ -183,6 +197,7 @@ impl BackgroundTasks<'_> {
         } else {
             String::new()
         };
+
         notes.insert(0, cause);
         notes.retain(|it| !it.is_empty());
         report.why = notes.join("\n");
@@ -195,6 +210,7 @@ impl BackgroundTasks<'_> {
         let path = &self.spec.path;
         let mut context = self.context.clone();
         let mut remembered = ownership::remembered(folder);
+
         while let Ok(leads) =
             self.handle.query(|it, _| it.replication().writes_under().is_some()).await
         {
@@ -207,6 +223,7 @@ impl BackgroundTasks<'_> {
                     ownership::apply_remembered(folder, path);
                 }
             }
+
             tokio::select! {
                 () = sleep(REPORT_INTERVAL) => {}
                 Ok(()) = context.changed() => {}

@@ -167,6 +167,7 @@ impl Database {
             let cluster = database.node_context.node.cluster();
             let lock =
                 async { cluster.campaign(campaign).await?.wait_for_leadership(timeout).await };
+
             let restored = match lock.await {
                 Ok(guard) => {
                     let restored = database.take_over(change, &guard).await;
@@ -182,6 +183,7 @@ impl Database {
             };
             let _ = done.send(restored);
         });
+
         result.await?
     }
 
@@ -244,6 +246,7 @@ impl Database {
         let Some(Replacement { file, token, done, .. }) = self.pending_restore.take() else {
             return;
         };
+
         if !local::may_restore(token, current) {
             remove(&file);
             let why = ReplaceError::Moved;
@@ -252,6 +255,7 @@ impl Database {
             let _ = done.send(Err(why));
             return;
         }
+
         self.spec.discard_containers(&self.node_context);
         let jobs = jobs.clone();
         // Run in a task: the start may be cancelled here and retried, but the files are swapped
@@ -288,6 +292,7 @@ impl LockedReplica for Locked<'_> {
         let paused = Paused::new(self.database);
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
         self.closed = Some((closed.map_err(|_| DatabaseError::InUse)??, paused));
+
         let source = self.source.clone();
         let damage = spec.history_damage(&self.database.node_context);
         blocking(move || Ok(prepare(&spec, &source, OFFLINE_SUFFIX, &damage)?)).await
@@ -330,6 +335,7 @@ pub(super) fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>> 
     let mut timeline = history::timeline(folder, u64::MAX)?;
     let folder = Folder::beside_its_writer(folder);
     let states = folder.states()?;
+
     // The newest files may have been lost.
     timeline.truncate(states.last().copied().unwrap_or_default());
     if let Some(state) = timeline.state_at(&states, at_ms)
@@ -349,6 +355,7 @@ fn prepare(
 ) -> Result<PathBuf, ReplaceError> {
     ownership::create_directories(&spec.folder, &spec.path).map_err(DatabaseError::Io)?;
     let file = quarantine::with_suffix(&spec.path, suffix);
+
     match source {
         Source::Time(at_ms) => {
             // Remove any file left by an earlier attempt.
@@ -375,6 +382,7 @@ fn prepare(
             }
         }
     }
+
     if spec.name.as_str() == ARCHIVE {
         let marked = quorate_files::mark_restored(&file).inspect_err(|_| remove(&file));
         marked.map_err(DatabaseError::Io)?;
@@ -395,5 +403,6 @@ fn install(spec: &DatabaseSpec, prepared: &Path, source: &Source, token: u64) ->
         }
         Source::Time(_) => {}
     }
+
     local::install(&mut spec.disk(), &prepared.to_owned(), token)
 }

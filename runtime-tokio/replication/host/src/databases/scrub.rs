@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::all::Context;
 use super::damage::{DamageReporter, broken_seal, is_damage};
-use super::errors::{DatabaseError, Result};
+use super::errors::DatabaseError;
 use super::replica::LocalReplica;
 pub use super::replica::Progress;
 use super::{Database, DatabaseSpec, NodeContext, blocking, history, log_check, record, with_kind};
@@ -37,6 +37,7 @@ pub type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
 /// The pass over a stopped application's database.
 #[derive(Debug, Default)]
 pub struct ClosedPass {
+    /// The sum of the pages so far. Invariant: a pass continues it only at the index `partial.pages`.
     partial: PartialChecksum,
     /// The file when the pass began, if it was migrated and has no seal yet.
     file: Option<Fingerprint>,
@@ -113,6 +114,7 @@ impl DatabasePart {
                     .try_send((index, reply))
                     .map_err(|error| io::Error::other(error.to_string()))?;
                 let verified = verified.await?;
+
                 for file in verified.damaged.iter().chain(&verified.also_damaged) {
                     self.damage().found(file, "its contents differ from the archive's");
                 }
@@ -131,6 +133,7 @@ pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<Database
     let pass = Arc::new(Mutex::default());
     let damage = spec.damage(&node_context);
     drop(node_context);
+
     let mut next = Some(0);
     while let Some(index) = next {
         let spec = Arc::clone(&spec);
@@ -158,11 +161,13 @@ pub(super) fn scrub_closed(
 ) -> Progress {
     let ClosedPass { partial, file, .. } =
         &mut *pass.lock().unwrap_or_else(PoisonError::into_inner);
+
     // After a restart, the sum of the earlier pages is lost.
     if u64::from(partial.pages) != index || index == 0 {
         *partial = PartialChecksum::default();
         *file = if let AtRest::Migrated(it) = at_rest(&spec.disk())? { Some(it) } else { None };
     }
+
     let read = match partial.advance(&spec.path) {
         Err(Error::Io { error, path, .. })
             if error.kind() != io::ErrorKind::NotFound && !is_damage(&error, &path) =>
@@ -171,6 +176,7 @@ pub(super) fn scrub_closed(
         }
         read => read,
     };
+
     // Afterwards, so that a migration that has begun meanwhile is noticed.
     let expected = match at_rest(&spec.disk())? {
         AtRest::Unchanged(checksum) => Some((checksum, DAMAGED_AT_REST)),
@@ -182,6 +188,7 @@ pub(super) fn scrub_closed(
     {
         return Ok((bytes, Some(partial.pages.into())));
     }
+
     let total = std::mem::take(partial).total();
     match (expected, *file) {
         (Some((checksum, what)), _) if read.is_err() || total != checksum => {
@@ -210,15 +217,18 @@ pub(super) fn scrub_closed_log(
         fs::lookup(&spec.folder).and_then(|it| it.map(|_| fs::open(&spec.folder)).transpose());
     let lock = lock?;
     lock.iter().try_for_each(fs::File::try_lock)?;
+
     // SQLite would have replaced the sentinel.
     if disk.probe(Probe::Wal)? && disk.probe(Probe::Sentinel)? {
         let what = "a `-wal` file was put beside it. Do not open it: start the application first";
         damage.found(&spec.path, what);
     }
+
     let (log, found) = log_check::examine(&spec.folder)?;
     if !disk.check_record(damage)? && log != LogCondition::Missing {
         damage.found(&spec.folder.join(record::FILE), "it is missing or damaged");
     }
+
     let needs_log =
         disk.read_record()?.intact().map_or(is_relied_on, |it| it.phase != Phase::Resetting);
     if let Some(what) = found.filter(|_| needs_log) {
@@ -249,6 +259,7 @@ impl ClosedReplica {
         if !(*stopped && zone.as_ref().is_none_or(Zone::runs)) {
             return Vec::new();
         }
+
         let specs = definition
             .database
             .keys()
@@ -261,6 +272,7 @@ impl ClosedReplica {
             if !is_relied_on && !spec.folder.exists() {
                 continue;
             }
+
             let name = format!("{}/database/{}/closed", spec.app, spec.name);
             let replica = ClosedReplica {
                 node_context: node_context.clone(),
@@ -288,6 +300,7 @@ fn scrub_history(
     if index == 0 && history::has_lost_its_end(folder)? && history::has_lost_its_end(folder)? {
         damage.found(folder.path(), "its newest changes are missing");
     }
+
     let check = pass.take().filter(|_| index > 0).map_or_else(|| FolderCheck::new(folder), Ok);
     match check.and_then(|check| pass.insert(check).step()) {
         Ok(Some(bytes)) => Ok((bytes, Some(index + 1))),

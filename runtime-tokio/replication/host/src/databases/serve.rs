@@ -90,6 +90,7 @@ impl ReplicaTask {
             if self.is_dropped() {
                 return;
             }
+
             let locking = async {
                 private::create(&self.node_context.folder.join(self.spec.app.as_str()))?;
                 lock(&self.spec.folder).await
@@ -98,6 +99,7 @@ impl ReplicaTask {
                 locked = locking => locked.map(Arc::new).map_err(|error| Arc::new(error.into())),
                 () = self.until_unwanted() => continue,
             };
+
             let result = match &locked {
                 Ok(lock) => {
                     with_kind!(self.spec, Kind => Kind::serve(&self, lock, &last_error).await)
@@ -105,8 +107,10 @@ impl ReplicaTask {
                 }
                 Err(error) => Err(Arc::clone(error)),
             };
+
             self.status.send_replace(None);
             self.open.send_replace(result.clone().err().map(Err));
+
             let Err(why) = result.map_err(|error| error.to_string()) else {
                 self.report(None);
                 if self.is_dropped() && self.is_stopped_database() {
@@ -114,15 +118,18 @@ impl ReplicaTask {
                 }
                 continue;
             };
+
             if why != last_error {
                 let app = &self.spec.app;
                 let database = &self.spec.name;
                 warn!(%app, %database, why, "a database replica has failed");
                 last_error.clone_from(&why);
             }
+
             let edited = local::is_edited(&self.spec.disk());
             let why = format!("{why}.{} The node retries every second", hint(&self.spec.path));
             self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
+
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;
             if locked.is_ok() && self.is_dropped() {
                 self.report(None);
@@ -180,12 +187,14 @@ impl ReplicaTask {
         let ReplicaTask { node_context, spec, .. } = self;
         let Loaded { machine, log, mark } = opening::load(node_context, spec).await?;
         let copies = opening::required_copies(node_context, spec).await;
+
         let (jobs, todo) = channel();
         let opening = next_opening();
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
         let progress = edge.progress.subscribe();
         let waiting = Arc::clone(&edge.waiting);
         let mut overrun = edge.overrun.subscribe();
+
         let room = room_of(spec);
         let storage = open_log(&spec.folder, Storage::open).await?;
         let log = storage.probe();
@@ -202,6 +211,7 @@ impl ReplicaTask {
         };
         let mut running = quorate_runtime_tokio::host::start(setup).await?;
         let handle = running.handle();
+
         let disk = spec.disk();
         let file = ReplicaFile::new(node_context.node.id(), copies, &disk);
         let status = file.status().clone();
@@ -216,6 +226,7 @@ impl ReplicaTask {
         };
         handle.tell_edge(|edge, _| edge.set_file_status(status)).await?;
         let mut ended = spawn_locked(lock, move || file_thread.run(file, mark, &todo))?;
+
         let open = OpenReplica {
             handle: handle.clone(),
             jobs: jobs.clone(),
@@ -223,6 +234,7 @@ impl ReplicaTask {
             log,
         };
         self.publish_open(open, opening).await;
+
         let copy = BackgroundTasks {
             node_context,
             spec,
@@ -233,6 +245,7 @@ impl ReplicaTask {
             context: &self.context,
             failed,
         };
+
         let early = |_| DatabaseError::ThreadExited;
         let result = tokio::select! {
             () = self.until_ready_to_close() => None,
@@ -242,11 +255,13 @@ impl ReplicaTask {
             Ok(_) = overrun.wait_for(|overrun| *overrun) => Some(Err(DatabaseError::Overrun)),
             () = self.run_tasks(&copy, &progress) => Some(Ok(())),
         };
+
         if let Some(result) = result {
             // Abort explicitly, because handles that are still in use keep the channel open.
             let _ = jobs.send(Job::Abort);
             return result.and(Err(DatabaseError::HostStopped));
         }
+
         self.request_close(&copy).await;
         ended.await.map_err(early).flatten()
     }
@@ -259,6 +274,7 @@ impl ReplicaTask {
         if !self.is_stopped_database() || self.spec.retention.is_zero() || !may_lead {
             return;
         }
+
         let requests = &self.node_context.restore_points;
         let recorded = request_restore_point(requests, &self.spec.history_dir);
         // The history's task reports a failure itself.

@@ -88,6 +88,7 @@ impl Database {
         if view.app(app).and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.owns()) {
             return Err(DatabaseError::OtherZone(app.clone()));
         }
+
         let me = self.node_context.node.id();
         let replicas = Replicas::of(&view, app, name);
         // Before the first start there are no acknowledged commits, so any file is acceptable.
@@ -97,13 +98,16 @@ impl Database {
         if !self.path().exists() {
             return Err(DatabaseError::Missing(self.path().to_owned()));
         }
+
         let alone = replicas.in_sync().all(|node| node == me);
         if !self.is_closed() {
             return self.write_snapshot(to, alone).await;
         }
+
         // The application may have opened the replica since this handle was created.
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&self.spec.folder)).await;
         drop(closed.map_err(|_| DatabaseError::Busy)?);
+
         let opened = self.open_stopped();
         let written = opened.write_snapshot(to, alone).await;
         let mut open = opened.open.clone();
@@ -136,12 +140,14 @@ impl Database {
         let OpenReplica { jobs, .. } = OpenReplica::of(self)?;
         let now = run_job(&jobs, Job::Sums).await?;
         let spec = Arc::clone(&self.spec);
+
         let differs = |(at, sum): &(usize, &u64)| since.sums.get(*at) != Some(sum);
         if now.sums.iter().enumerate().filter(differs).count() as u64 * u64::from(now.size)
             > max_bytes
         {
             return Ok(None);
         }
+
         let gather = move || {
             let scratch_path = spec.folder.join("increment.tmp");
             let _ = fs::remove_file(&scratch_path);
@@ -155,6 +161,7 @@ impl Database {
         if gathered.bytes() > max_bytes {
             return Ok(None);
         }
+
         blocking(move || Ok(Some((gathered.write(Vec::new())?, gathered.pages().clone())))).await
     }
 
@@ -170,6 +177,7 @@ impl Database {
         let OpenReplica { jobs, .. } = OpenReplica::of(self)?;
         // The thread replies once it has opened the file.
         run_job(&jobs, Job::Sums).await?;
+
         let path = self.spec.path.clone();
         let scratch = quarantine::with_suffix(to, ".pages");
         let gather = move || {
@@ -179,6 +187,7 @@ impl Database {
         };
         let gathered = blocking(gather).await?;
         let gathered = run_job(&jobs, |reply| Job::Snapshot { gathered, alone, reply }).await?;
+
         let to = to.to_owned();
         blocking(move || {
             drop(create(&to)?);

@@ -47,7 +47,7 @@ pub(super) fn remove_if_abandoned(folder: &Path) -> io::Result<()> {
 pub(super) struct Staged {
     path: PathBuf,
     file: Option<PacedFile>,
-    /// The size of the segments so far.
+    /// The size of the segments so far. Invariant: it counts only whole segments, with their lengths.
     pub(super) bytes: u64,
 }
 
@@ -61,6 +61,7 @@ impl Staged {
             }
             file => file?,
         };
+
         // A cancelled transfer may still be writing its last segment.
         file.lock()?;
         let mut reader = BufReader::new(&file);
@@ -71,6 +72,8 @@ impl Staged {
         {
             bytes += 4 + segment.len() as u64;
         }
+
+        // Whatever follows the last whole segment is dropped.
         file.set_len(bytes)?;
         file.set_modified(std::time::SystemTime::now())?;
         file.seek(SeekFrom::End(0))?;

@@ -86,12 +86,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Outputs {
     /// The queue of each connected peer.
     links: Mutex<BTreeMap<NodeId, mpsc::Sender<Message>>>,
+    /// The callers that wait for a view to open, by its ID. Invariant: each is entered before its request.
     snapshots: Mutex<BTreeMap<u64, oneshot::Sender<Point>>>,
+    /// The caller that waits for a load. Invariant: only the replica's thread sets it, as it starts that load.
     loaded: Mutex<Option<oneshot::Sender<std::result::Result<(), Error>>>>,
     progress: watch::Sender<ReplicaProgress>,
     status: watch::Sender<Option<Status>>,
+    /// Invariant: `status` is changed only while it belongs to this opening.
     opening: u64,
-    /// Why the replica has stopped, or must stop.
+    /// Why the replica has stopped, or must stop. Invariant: the first reason is never replaced or cleared.
     failure: watch::Sender<Option<String>>,
 }
 
@@ -147,6 +150,7 @@ pub(super) struct Inner {
     mounts: mount::Mounts,
     /// The disk's figures, and the size that every in-sync replica can reach.
     space: watch::Sender<(quorate_volume::capacity::Space, u64)>,
+    /// Held while a restore point is recorded, so that the timeline gets the checks in order.
     recorder: tokio::sync::Mutex<quorate_core::replication::timeline::Recorder>,
     /// Held while the seed is written or the contents are replaced.
     loading: tokio::sync::Mutex<()>,

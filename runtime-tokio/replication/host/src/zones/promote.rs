@@ -28,6 +28,7 @@ pub async fn promote(
     let mut calls = Calls::new(node.cluster());
     let mut probes = JoinSet::new();
     let mut input = Input::Start;
+
     loop {
         let cx = Cx { me: node.id(), now: clock.now(), wall: wall(), entropy: 0 };
         let mut events = Events::<Promotion>::default();
@@ -35,6 +36,7 @@ pub async fn promote(
         if let Some(outcome) = promotion.outcome() {
             return Ok(outcome.clone());
         }
+
         for event in events.0 {
             match (event, streams) {
                 (Event::Call(call), _) => calls.perform(call),
@@ -50,6 +52,7 @@ pub async fn promote(
                 (other, _) => unreachable!("a promotion does not request {other:?}"),
             }
         }
+
         let deadline = promotion.deadline();
         input = tokio::select! {
             response = calls.next() => Input::Command(Command::Response(response?)),

@@ -128,6 +128,7 @@ impl Standbys {
             let damage = damage.reporter(app, &folder.join(app.as_str()).join(DIR));
             let scrubber = StandbyScrubber { worker: sender.downgrade(), damage: damage.clone() };
             self.scrubbers.send_modify(|all| drop(all.insert(app.clone(), scrubber)));
+
             let worker = Worker {
                 damage,
                 node_context: self.node_context.clone(),
@@ -141,6 +142,7 @@ impl Standbys {
             task::spawn(worker.run(requests));
             sender
         });
+
         // The worker outlives its sender.
         let _ = worker.send(request);
     }
@@ -151,6 +153,7 @@ struct Worker {
     apps: PathBuf,
     app: Name,
     streams: Streams,
+    /// The open SQLite files. Each is taken out while a thread works on it. Invariant: the image is not among them.
     files: SortedMap<Name, OpenStandby>,
     /// The replica of the volumes, with its name among the databases.
     volume: Option<(Name, StandbyVolume)>,
@@ -198,11 +201,13 @@ impl Worker {
     async fn scrub(&mut self, index: u64) -> Progress {
         let ordinal = index >> INDEX_BITS;
         let page = index & ((1 << INDEX_BITS) - 1);
+
         let Some(name) = self.files.keys().nth(ordinal as usize).cloned() else {
             let Some((_, volume)) = &self.volume else { return Ok((0, None)) };
             let (bytes, next) = volume.scrub(page).await?;
             return Ok((bytes, next.map(|next| index - page + next)));
         };
+
         let mut open = self.files.remove(&name).expect("the name is a key");
         let damage = self.damage.clone();
         let scrub = move || {
@@ -214,6 +219,7 @@ impl Worker {
                 scrubbed.inspect_err(|error| damage.found(&open.disk.path, &error.to_string()));
             Ok((checked.map(|()| scrubbed.unwrap_or_default()), open))
         };
+
         let (scrubbed, open) = blocking(scrub).await?;
         self.files.insert(name, open);
         let (bytes, next) = scrubbed?;
@@ -297,6 +303,7 @@ impl Worker {
         self.close();
         self.ownership.clear();
         quorate_programs::private::create(&self.apps.join(self.app.as_str()))?;
+
         let mut files = SortedMap::new();
         for (name, database) in &definition.database {
             check_path(&self.apps, &path_of(&self.apps, &self.app, &database.path))?;
@@ -310,6 +317,7 @@ impl Worker {
                 self.volume = Some((name.clone(), volume));
                 continue;
             }
+
             until_closed(&own_folder(&disk)).await?;
             let damage = self.damage.clone();
             let open = move || {
@@ -319,6 +327,7 @@ impl Worker {
             files.insert(name.clone(), blocking(open).await?);
         }
         self.files = files;
+
         // An application may have no databases.
         let marker = self.marker();
         blocking(move || Ok(fs::create_dir_all(marker)?)).await
@@ -328,6 +337,7 @@ impl Worker {
         let mut files = std::mem::take(&mut self.files);
         // A replica of volumes is whole at any time.
         self.volume = None;
+
         for (name, database) in definition.database.iter().filter(|it| !definition.is_image(it.0)) {
             let closed = self.disk(name, database);
             let open = files.remove(name).filter(|open| open.disk.path == closed.path);
@@ -337,6 +347,7 @@ impl Worker {
             }
             blocking(move || StandbyFile::release(file, &mut disk)).await?;
         }
+
         let marker = self.marker();
         blocking(move || Ok(remove_folder(&marker)?)).await
     }
@@ -351,10 +362,12 @@ impl Worker {
             (ZoneResponse::Pages, _, stream) => Ok(stream),
             _ => Err(io::Error::other("the primary zone did not send the database")),
         };
+
         if let Some((_, volume)) = self.volume.as_mut().filter(|(name, _)| name == database) {
             volume.pace().await;
             return volume.fetch(connect().await?).await.map_err(io::Error::other);
         }
+
         let open = self.files.get(database).ok_or_else(|| io::Error::other("it is not open"))?;
         let disk = &open.disk;
         let stream = connect().await?;

@@ -89,6 +89,7 @@ pub fn listen(streams: &Streams) -> (mpsc::Receiver<Received>, AbortOnDropHandle
             }
         }
     };
+
     let control = accept(ROOM, MAX_STREAMS);
     let tunnels = accept(TUNNEL_ROOM, MAX_TUNNELS);
     (
@@ -135,8 +136,10 @@ impl IncomingRequest {
                     .await;
                 }
             };
+
             program.set_nodelay(true)?;
             write_messages(&mut stream, &[ZoneResponse::Connected]).await?;
+
             let (mut request, mut to_caller) = split(stream);
             let (mut response, mut to_program) = split(program);
             tokio::select! {

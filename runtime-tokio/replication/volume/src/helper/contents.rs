@@ -60,6 +60,7 @@ pub(super) fn import(
         sizes.push((measure(&enter(from)?).map_err(failed("read", from))?, from));
     }
     let needed: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+
     mount_privately(image, root)?;
     let target = root.join(volume);
     if has_files(&target) && !overwrite {
@@ -71,6 +72,7 @@ pub(super) fn import(
         }
         _ => {}
     }
+
     // Freed blocks count only once the journal has that.
     let directory = File::open(root).map_err(failed("open", root))?;
     kernel::sync_file_system(&directory).map_err(failed("sync", root))?;
@@ -81,12 +83,14 @@ pub(super) fn import(
         let largest = sizes.into_iter().max().map(|(_, from)| from.clone());
         return Err(HelperError::TooLarge(largest.unwrap_or_default(), limit / 1_000_000));
     }
+
     for (inside, from) in parts {
         let to: PathBuf = target.components().chain(inside.components()).collect();
         let parent = to.parent().unwrap_or(root);
         fs::create_dir_all(parent).map_err(failed("create", parent))?;
         tools::copy(&enter(from)?, &to)?;
     }
+
     mounts::unmount(root)
 }
 
@@ -108,6 +112,7 @@ pub(super) fn export(
     to: &Path,
 ) -> Result<()> {
     mount_privately(image, root)?;
+
     let not_found = || HelperError::NotFound(volume.to_owned(), path.to_owned());
     let top = directories::find(root, volume)?.ok_or_else(not_found)?;
     let source = top.join(path);
@@ -119,13 +124,16 @@ pub(super) fn export(
     if !is_found {
         return Err(not_found());
     }
+
     // Joining the components removes a trailing slash, with which a link would be followed.
     let source: PathBuf = source.components().collect();
+
     // A program's user may control the directory of `to`.
     let target = Entry::of(to).map_err(failed("write", to))?;
     let name = to.file_name().unwrap_or_default().to_string_lossy();
     let draft = target.path().with_file_name(format!("{name}.partial-{}", process::id()));
     enter_new(&draft).map_err(failed("write", to))?;
+
     let copy = Path::new("copy");
     let publish = || {
         // In the volume, the application's private directory has kept other users from these files.
@@ -137,6 +145,7 @@ pub(super) fn export(
         fs::rename(copy, target.path())?;
         kernel::sync_file_system(&directory)
     };
+
     let copied = tools::copy(&source, copy).and_then(|()| publish().map_err(failed("write", to)));
     // The copy's error is the one to report.
     let _ = fs::remove_dir_all(copy).or_else(|_| fs::remove_file(copy));

@@ -39,6 +39,7 @@ pub(super) fn create(directory: &Path) -> Result<()> {
 pub(super) fn give(root: &Path, name: &str, owner: Owner) -> Result<()> {
     let directory = root.join(name);
     let top = directory.metadata().map_err(failed("examine", &directory))?;
+
     // It lists the owners among which the files are spread, until all have the new one.
     let record = root.join(format!(".{name}.owners"));
     let recorded = fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok());
@@ -46,11 +47,13 @@ pub(super) fn give(root: &Path, name: &str, owner: Owner) -> Result<()> {
     if previous.is_empty() && top.uid() == owner.0 {
         return Ok(());
     }
+
     if top.uid() == 0 && !has_files(&directory) {
         // PostgreSQL refuses a directory that others can read.
         let closed = fs::set_permissions(&directory, Permissions::from_mode(0o700));
         closed.map_err(failed("change the mode of", &directory))?;
     }
+
     previous.extend([(top.uid(), top.gid()), owner]);
     let draft = record.with_extension("draft");
     let write = || {
@@ -62,6 +65,7 @@ pub(super) fn give(root: &Path, name: &str, owner: Owner) -> Result<()> {
         fs::rename(&draft, &record)
     };
     write().map_err(failed("write", &record))?;
+
     change_owners(&directory, &previous, owner)
         .map_err(failed("change the owner of", &directory))?;
     fs::remove_file(&record).map_err(failed("remove", &record))

@@ -40,6 +40,7 @@ pub(super) fn bind(root: &Path, volumes: &[Directory], owner: Option<Owner>) -> 
         if let Some(path) = path.as_ref().filter(|path| path.is_symlink()) {
             return Err(HelperError::Link(path.clone()));
         }
+
         let source = root.join(name);
         if directories::find(root, name)?.is_none() {
             if let Some(path) = path.as_ref().filter(|path| directories::has_files(path)) {
@@ -48,6 +49,7 @@ pub(super) fn bind(root: &Path, volumes: &[Directory], owner: Option<Owner>) -> 
             directories::create(&source)?;
         }
         owner.into_iter().try_for_each(|owner| directories::give(root, name, owner))?;
+
         let Some(path) = path else { continue };
         directories::create(path)?;
         // The program's user may have put a link on the way.
@@ -129,6 +131,7 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
     let device_file = File::open(image).map_err(failed("open", image))?;
     let device = directory.metadata().map_err(failed("examine", root))?.dev();
     let has_whole_commits = kernel_version().is_some_and(|it| it >= JOURNALS_MAPPINGS);
+
     let mut request = [0];
     while io::stdin().read(&mut request).map_err(failed("read", "stdin".as_ref()))? > 0 {
         let is_sync = request != [Request::Examine as u8];
@@ -138,15 +141,18 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
             false => sync(root, &directory),
         };
         let status = status.inspect_err(|_| await_error_mark(&device_file))?;
+
         if is_sync {
             // Some kernels report success after the device has failed. A device never recovers, so one that
             // still answers has received everything.
             device_file.sync_data().map_err(failed("flush", image))?;
         }
+
         let is_mounted = |path: &&PathBuf| fs::metadata(path).is_ok_and(|it| it.dev() == device);
         if let Some(path) = paths.iter().find(|path| !is_mounted(path)) {
             return Err(HelperError::Unmounted(path.clone()));
         }
+
         let synced = Synced {
             device: rustix::fs::minor(device as _),
             used: (status.f_blocks - status.f_bfree) * status.f_frsize,

@@ -118,6 +118,7 @@ fn read_while_attended(mut pipe: ChildStderr) -> io::Result<Option<Vec<u8>>> {
     let stdout = io::stdout();
     let mut all = Vec::new();
     let mut piece = [0; 4_096];
+
     loop {
         let mut watched = [
             PollFd::new(stdout.as_fd(), PollFlags::empty()),
@@ -130,6 +131,7 @@ fn read_while_attended(mut pipe: ChildStderr) -> io::Result<Option<Vec<u8>>> {
         if watched[0].any() != Some(false) {
             return Ok(None);
         }
+
         match pipe.read(&mut piece)? {
             0 => return Ok(Some(all)),
             length => all.extend_from_slice(&piece[..length]),

@@ -234,6 +234,7 @@ impl OpenVolume {
         let from = from.unwrap_or_else(|| {
             crate::databases::path_of(apps, &definition.name, &definition.volume[&volume].path)
         });
+
         let view = Registry::new(self.node_context.node.cluster()).view().await;
         let view = view?;
         let is_new = view.synced(&self.spec.app, &self.spec.name).is_none()
@@ -246,6 +247,7 @@ impl OpenVolume {
             let (view, _) = self.snapshot().await?;
             self.write_seed(move |seed| Ok(archive::write_image(&view, seed)?)).await?
         };
+
         let (image, root) = self.seed_for_helper()?;
         let from = std::path::absolute(&from).map_err(failed("find", &from))?;
         let mut first = [0; BLOCK_BYTES];
@@ -253,6 +255,7 @@ impl OpenVolume {
             .and_then(|it| it.read_exact_at(&mut first, 0))
             .map_err(failed("read", &image))?;
         self.grow_if_due(&image, Superblock::read(&first), &definition).await?;
+
         let limit = self.limit(Some(&definition));
         let parts = parts.unwrap_or_else(|| BTreeMap::from([(PathBuf::new(), from)]));
         let task =
@@ -294,6 +297,7 @@ impl OpenVolume {
         if self.position().await.is_some() {
             return Ok(None);
         }
+
         let backup = self.spec.path.clone();
         if backup.exists() {
             // Until it is loaded, no other node must create an empty image.
@@ -302,6 +306,7 @@ impl OpenVolume {
             self.replace(&prepared, Install::AsOnlyCopy(0)).await?;
             return fs::remove_file(&backup).map(|()| None).map_err(failed("remove", &backup));
         }
+
         let node = &self.node_context.node;
         let registry = Registry::new(node.cluster());
         let (Ok(view), Ok(unreachable)) = (registry.view().await, registry.unreachable().await)
@@ -311,6 +316,7 @@ impl OpenVolume {
         let Some(definition) = view.app(&self.spec.app).map(|app| &app.definition) else {
             return Ok(None);
         };
+
         let apps = &self.node_context.folder;
         let is_filled = definition
             .volume
@@ -325,6 +331,7 @@ impl OpenVolume {
                 node.short()
             )));
         }
+
         let unreachable = unreachable.into_iter().find(|node| !view.is_up(*node));
         match first_start::decide(&view, (&self.spec.app, &self.spec.name), node.id(), unreachable)
         {
@@ -334,6 +341,7 @@ impl OpenVolume {
             Creation::Create => *since = due_since.or(Some(Instant::now())),
             _ => {}
         }
+
         if since.is_some_and(|since| since.elapsed() >= Duration::from_millis(SETTLE_MS)) {
             self.replace(&self.format_seed(definition).await?, Install::AsOnlyCopy(0)).await?;
             info!(app = %self.spec.app, "created empty volumes, because no node has any");
@@ -403,6 +411,7 @@ impl Database {
         let view = Arc::new(borrowed.volume.current_view().await?);
         let source = Arc::clone(&view);
         let bytes = blocking(move || Ok(archive::size(&source, None)?)).await?;
+
         let (reader, writer) = io::pipe().map_err(failed("create", "a pipe".as_ref()))?;
         let source = Arc::clone(&view);
         drop(tokio::task::spawn_blocking(move || {
@@ -414,6 +423,7 @@ impl Database {
             }
             drop(borrowed);
         }));
+
         Ok((bytes, std::os::fd::OwnedFd::from(reader).into(), Baseline(State::Volume(view))))
     }
 
@@ -438,6 +448,7 @@ async fn export_from(
         }
         None => (volume.current_view().await?, None),
     };
+
     let own = format!("export-{}", view.id());
     let scratch = volume.spec.folder.join(&own);
     let file =
@@ -445,6 +456,7 @@ async fn export_from(
     let file = file
         .and_then(|file| fs::remove_file(&scratch).map(|()| file))
         .map_err(failed("create", &scratch))?;
+
     let directory = mount::directory(&volume.node_context.folder, &volume.spec.app).join(own);
     let binary = &volume.node_context.binary;
     let copy = async {

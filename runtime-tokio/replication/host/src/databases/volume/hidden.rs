@@ -56,6 +56,7 @@ impl OpenVolume {
         if definition.is_inside_container(volume) {
             return Ok(());
         }
+
         let node = &self.node_context.node;
         let app = &definition.name;
         let until = Instant::now() + CHECK_TIMEOUT;

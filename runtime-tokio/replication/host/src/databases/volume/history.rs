@@ -53,6 +53,7 @@ impl OpenVolume {
                 self.measure_space().await?;
             }
         };
+
         let trim = async {
             loop {
                 if !self.trim_history().await? {
@@ -60,6 +61,7 @@ impl OpenVolume {
                 }
             }
         };
+
         tokio::select! {
             ended = measure => ended,
             ended = trim => ended,
@@ -76,6 +78,7 @@ impl OpenVolume {
         retention.now_ms = wall().0;
         retention.keep_ms = self.spec.retention.as_millis() as u64;
         retention.exact_ms = release_ms.ok().flatten();
+
         let (has_more, bytes) = self
             .call_store(move |store, files| {
                 retention.spare_bytes = files.space()?.spare();
@@ -94,6 +97,7 @@ impl OpenVolume {
         if self.spec.retention.is_zero() {
             return std::future::pending().await;
         }
+
         let mut last_error = String::new();
         let mut is_paired = false;
         loop {
@@ -104,11 +108,13 @@ impl OpenVolume {
                 Err(VolumeError::NotInSync) => IN_SYNC_POLL,
                 _ => Duration::from_millis(CHECK_INTERVAL_MS),
             };
+
             let why = recorded.err().filter(|_| pause != IN_SYNC_POLL).map(|it| it.to_string());
             if let Some(why) = why.as_ref().filter(|why| **why != last_error) {
                 warn!(app = %self.spec.app, why, "cannot record the volumes' history");
             }
             last_error = why.unwrap_or_default();
+
             sleep(pause).await;
             let referring = self.context.borrow().referring.clone();
             is_paired = pause != IN_SYNC_POLL && !referring.is_empty();
@@ -151,9 +157,11 @@ impl OpenVolume {
             recorder.on_out_of_sync();
             return Err(VolumeError::NotInSync);
         }
+
         let position = self.position().await.ok_or(VolumeError::NotInSync)?;
         let (_, point) = self.snapshot().await?;
         let check = recorder.check(Time(boot_ns() / 1_000), wall(), point.number, position);
+
         let folder = self.spec.history_dir.clone();
         blocking(move || {
             fs::create_dir_all(&folder).map_err(failed("create", &folder))?;

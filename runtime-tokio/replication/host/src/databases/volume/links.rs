@@ -73,6 +73,7 @@ impl OpenVolume {
         let mut context = self.context.clone();
         let mut incoming = self.node_context.streams().listen(&self.room());
         let mut tasks = BTreeMap::<NodeId, AbortOnDropHandle<()>>::new();
+
         loop {
             let peers = context.borrow_and_update().others.peers.clone();
             tasks.retain(|peer, _| peers.contains(peer));
@@ -80,6 +81,7 @@ impl OpenVolume {
                 let dial = || AbortOnDropHandle::new(task::spawn(self.clone().dial(*peer)));
                 tasks.entry(*peer).or_insert_with(dial);
             }
+
             tokio::select! {
                 Some((peer, mut stream)) = incoming.next() => if peer < me && peers.contains(&peer) {
                     let volume = self.clone();
@@ -171,10 +173,12 @@ impl OpenVolume {
             if length > MAX_MESSAGE_BYTES {
                 return Err(io::ErrorKind::InvalidData.into());
             }
+
             if frame.len() < length {
                 frame = vec![0; length];
             }
             reader.read_exact(&mut frame[..length]).await?;
+
             let message = decode(&frame[..length])?;
             self.volume
                 .submit(move |replica, io| handler(replica, io, peer, message))

@@ -43,6 +43,7 @@ const ATTACH_POLL: Duration = Duration::from_millis(20);
 pub(super) struct Mounts {
     /// Locked while the file system is mounted or unmounted.
     mounted: tokio::sync::Mutex<Option<Mounted>>,
+    /// Invariant: it is set and cleared only under the lock of `mounted`, and set only after a first sync.
     barrier: Mutex<Option<Barrier>>,
     /// The result of the last sync, while it is mounted.
     pub(super) latest: watch::Sender<Option<Synced>>,
@@ -156,12 +157,14 @@ impl OpenVolume {
             let found = owner::of_container(definition, image, self.node_context.node.id()).await;
             return found.map_err(|why| VolumeError::Owner(why.to_string()));
         }
+
         let user = match (&definition.user, &definition.unit) {
             (None, Some(unit)) => {
                 owner::of_unit(unit).await.map_err(|it| VolumeError::Owner(it.to_string()))?
             }
             (user, _) => user.clone(),
         };
+
         let Some(user) = user else { return Ok(None) };
         let account = find_user(&user).map_err(|it| VolumeError::Owner(it.to_string()))?;
         if definition.volume.values().any(|volume| !volume.path.starts_with('/')) {
@@ -193,10 +196,12 @@ impl OpenVolume {
     ) -> Result<Mounted> {
         let device = Arc::new(self.attach(token).await?);
         let (image, root) = serve(device.clone(), self.live_directory()).await?;
+
         // The program must not start with more space than the replicas have, or with less.
         self.measure_space().await?;
         let superblock = self.repair_if_marked(&device, &image).await?;
         self.grow_if_due(&image, superblock, &definition).await?;
+
         let volumes = self.directories(&definition)?;
         let paths = volumes.iter().filter_map(|it| it.path.clone()).chain([root.clone()]).collect();
         let binary = &self.node_context.binary;
@@ -207,10 +212,12 @@ impl OpenVolume {
             self.check_hides_nothing(&definition, name).await?;
         }
         helper::run(binary, &Task::Bind { root: root.clone(), volumes, owner }).await?;
+
         let trim = superblock.is_some_and(|it| it.is_unclean).then(|| Task::Trim(root.clone()));
         let task = Task::Sync { image, root, paths };
         let (mut syncer, barrier) = Syncer::new(binary.clone(), task, Arc::clone(&device));
         self.adjust(&syncer.sync().await?, &definition)?;
+
         *lock(&self.mounts.barrier) = Some(barrier);
         let stop = CancellationToken::new();
         let task = task::spawn(self.clone().attend(syncer, trim, definition, stop.clone()));
@@ -246,6 +253,7 @@ impl OpenVolume {
                     return Err(VolumeError::Helper(why));
                 }
             }
+
             let path = path.map(|path| std::path::absolute(&path).map_err(failed("find", &path)));
             all.push(Directory { name: name.to_string(), path: path.transpose()? });
         }
@@ -261,6 +269,7 @@ impl OpenVolume {
         if read_superblock(device).await?.is_some_and(|it| !it.has_errors) {
             return Ok(names);
         }
+
         helper::run(binary, &Task::Unmount(root.to_owned())).await?;
         self.repair_if_marked(device, image).await?;
         fs::create_private_dir_all(root).map_err(failed("create", root))?;
@@ -278,6 +287,7 @@ impl OpenVolume {
         if superblock.is_some_and(|superblock| !superblock.has_errors) {
             return Ok(superblock);
         }
+
         // A repair that may delete files needs a way back.
         let has_history = !self.spec.retention.is_zero();
         if has_history {
@@ -323,6 +333,7 @@ impl OpenVolume {
                 warn!(app = %self.spec.app, "cannot run `fstrim`, so the volumes' image may keep some deleted data");
             }
         };
+
         let adjust = async {
             loop {
                 sleep(ADJUST_INTERVAL).await;
@@ -334,12 +345,14 @@ impl OpenVolume {
                 *lock(&self.mounts.warning) = warning.unwrap_or_default();
             }
         };
+
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             ((), ()) = async { tokio::join!(trim, adjust) } => {}
             error = syncer.serve(&self.mounts.latest) => self.outputs.fail(error.to_string()),
         }
+
         if let Some(Ok(mut child)) = trimmer {
             // It would keep the mount busy. Usually it has long exited.
             let _ = child.kill().await;

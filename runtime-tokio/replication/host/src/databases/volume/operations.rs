@@ -64,6 +64,7 @@ impl OpenVolume {
         let Some(Replacement { file, prepared, token, done }) = pending.take() else {
             return Ok(());
         };
+
         let current = self.query(|replica| replica.machine().replication().writes_under()).await?;
         let result = match (current.filter(|_| local::may_restore(token, current)), prepared) {
             (Some(token), Some(prepared)) => {
@@ -73,6 +74,7 @@ impl OpenVolume {
             }
             _ => Err(ReplaceError::Moved),
         };
+
         remove(&file);
         if let Err(why) = &result {
             warn!(app = %self.spec.app, %why, "the volumes were not restored");

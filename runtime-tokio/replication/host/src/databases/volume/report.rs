@@ -37,11 +37,13 @@ fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
     if report.lost {
         report.why = "the volumes' image is missing, damaged or was changed by hand".to_owned();
     }
+
     if copy.writes_under().is_none() {
         return report;
     }
     let lag = |(node, acked): (NodeId, u64)| (Id(node), earlier_txid.saturating_sub(acked));
     report.behind = copy.copies().into_iter().map(lag).collect();
+
     let is_running = replica.machine().is_attached();
     if let Some((have, want)) = shortage(replica.machine(), replica.progress()) {
         let what =
@@ -99,6 +101,7 @@ impl OpenVolume {
         let mut figures = self.figures();
         let mut measured_at = Instant::now();
         let mut has_files = BTreeMap::new();
+
         loop {
             let unrepaired = self.note_damage().await?;
             let sample = move |replica: &Replica| {
@@ -107,6 +110,7 @@ impl OpenVolume {
             };
             let (mut report, txid, has_set) = self.query(sample).await?;
             earlier_txid = txid;
+
             let now = self.figures();
             let is_urgent = now.used_bytes.is_some() != figures.used_bytes.is_some()
                 || self.space_warning(&now).is_some() != self.space_warning(&figures).is_some();
@@ -116,6 +120,7 @@ impl OpenVolume {
             }
             has_files = self.look_for_files().await.unwrap_or(has_files);
             figures.has_files.clone_from(&has_files);
+
             if report.absent && !has_set {
                 let NotCreated { has_files, why } = not_created.borrow().clone();
                 let why = why.map(|why| format!(", and is not created because {why}"));
@@ -123,6 +128,7 @@ impl OpenVolume {
                     format!("the volumes' image does not exist{}", why.unwrap_or_default());
                 report.has_files = has_files;
             }
+
             let mut notes =
                 vec![std::mem::take(&mut report.why), lock(&self.mounts.warning).clone()];
             notes.extend(self.space_warning(&figures));
@@ -137,6 +143,7 @@ impl OpenVolume {
                 notes.push(warning);
             }
             notes.retain(|note| !note.is_empty());
+
             publish(CopyReport { why: notes.join("\n"), volume: Some(figures.clone()), ..report });
             // Other nodes may be waiting for a change of the status.
             let _ = timeout(INTERVAL, status.changed()).await;

@@ -23,7 +23,7 @@ type Cursor = (u64, u64);
 pub(super) struct Pass {
     /// Where the history's scrub continues.
     history: Cursor,
-    /// The number of repairs that have been reported.
+    /// The number of repairs that have been reported, as the replica counts them in this opening.
     repaired: u64,
     /// Whether the image has damage that was found before this opening, so that the replica does not know it.
     has_earlier_damage: bool,
@@ -45,12 +45,14 @@ impl OpenVolume {
         let Some(blocks) = next else { return Ok((0, None)) };
         let [start, end] =
             [blocks.start, blocks.end].map(|block| u64::from(block) * BLOCK_BYTES as u64);
+
         let files = self.volume.files().clone();
         // This also brings the blocks back into the cache, so that commits do not wait for the disk.
         super::blocking(move || {
             Ok(files.reload(start..end).map_err(quorate_volume_host::Failure::from)?)
         })
         .await?;
+
         let following = u64::from(blocks.end);
         let outcome = self.call(|replica, io| replica.scrub(io, blocks)).await?;
         self.note_damage().await?;
@@ -123,6 +125,7 @@ impl OpenVolume {
         let last_id = self.damage.last_id();
         let knows_all = !lock(&self.scrub).has_earlier_damage;
         let (damage, exists) = self.query(|replica| (replica.damage(), replica.exists())).await?;
+
         let has_repaired =
             std::mem::replace(&mut lock(&self.scrub).repaired, damage.repaired) < damage.repaired;
         if damage.unrepaired > 0 || has_repaired {

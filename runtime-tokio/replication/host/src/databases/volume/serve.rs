@@ -41,8 +41,10 @@ impl ReplicaTask {
         let running = StopOnDrop(self.open_volume(lock, opening).await?);
         let volume = &running.0;
         volume.measure_space().await?;
+
         self.status.send_replace(Some(Status { opening, ..Status::default() }));
         self.open.send_replace(Some(Ok(Open::Volume(volume.clone()))));
+
         let not_created = watch::Sender::default();
         let mut failure = volume.outputs.failure.subscribe();
         let failed = async { failure.wait_for(Option::is_some).await.ok()?.clone() };
@@ -57,6 +59,8 @@ impl ReplicaTask {
             () = volume.record_history() => Ok(()),
             () = volume.maintain_links() => Ok(()),
         };
+
+        // The volumes are unmounted after a failure too. Only a replica that has not failed is closed cleanly.
         self.status.send_replace(None);
         if let Err(error) = volume.unmount_by_force().await {
             warn!(app = %self.spec.app, %error, "cannot unmount the volumes");
@@ -72,11 +76,13 @@ impl ReplicaTask {
         let ReplicaTask { node_context, spec, .. } = self;
         let config = Config { copies: spec.copies, patience_us: PATIENCE_US, ..Config::default() };
         let mut options = Options::new(config);
+
         let marker = spec.folder.join(OLD_REPLICA_FILE);
         let is_marked = fs::lookup(&marker).map_err(failed("examine", &marker))?.is_some();
         if is_marked {
             options.old_copy = opening::current_set(node_context, spec).await?;
         }
+
         let outputs = Arc::new(Outputs {
             links: Mutex::default(),
             snapshots: Mutex::default(),
@@ -92,6 +98,7 @@ impl ReplicaTask {
         let lock = Arc::clone(lock);
         let (volume, damaged) =
             blocking(move || Ok(Volume::open(&folder, me, &options, listener, lock)?)).await?;
+
         let damage = spec.damage(node_context);
         if let Some(file) = damaged {
             damage.found(
@@ -99,11 +106,14 @@ impl ReplicaTask {
                 "it did not match its checksums when it was opened",
             );
         }
+
+        // Only now, so that a crash before the replica has opened leaves the mark.
         if is_marked {
             fs::remove_file(&marker)
                 .map_err(failed("remove", &marker))
                 .inspect_err(|_| volume.stop())?;
         }
+
         Ok(OpenVolume(Arc::new(Inner {
             node_context: node_context.clone(),
             spec: Arc::clone(spec),

@@ -51,6 +51,7 @@ impl Barrier {
 pub(super) struct Syncer {
     binary: PathBuf,
     task: Task,
+    /// The helper process and its output. Invariant: there is at most one, and it has exited before the next starts.
     helper: Option<(Child, BufReader<ChildStdout>)>,
     requests: mpsc::Receiver<oneshot::Sender<()>>,
     device: Arc<Live>,
@@ -104,6 +105,7 @@ impl Syncer {
                 let output = BufReader::new(child.stdout.take().expect("its output is a pipe"));
                 self.helper = Some((child, output));
             }
+
             let (child, output) = self.helper.as_mut().expect("it has been started");
             let id = child.id();
             let mut line = String::new();
@@ -121,6 +123,7 @@ impl Syncer {
             {
                 return Ok(synced);
             }
+
             self.stop().await?;
         }
         Err(VolumeError::Helper("the volumes' helper process is killed again and again".to_owned()))

@@ -36,6 +36,7 @@ pub(crate) struct StandbyVolume {
     /// The directory that marks it as one.
     marker: PathBuf,
     /// The last two copies, because a crash may come between recording one and adopting it.
+    /// Invariant: a copy is stored in the file [`COPIED`] before the replica adopts it.
     copied: Vec<Position>,
     /// Its state after the last call.
     pub(crate) state: LocalFile,
@@ -110,6 +111,7 @@ impl StandbyVolume {
             Some(None) if is_lost => Some(quarantine(&volume).await?),
             _ => None,
         };
+
         self.copied = before.flatten().into_iter().chain([to]).collect();
         let marker = self.marker.clone();
         let copied = self.copied.clone();
@@ -117,6 +119,7 @@ impl StandbyVolume {
             mark::write_json(&marker, COPIED, &copied).map_err(failed("write to", &marker))
         })
         .await?;
+
         volume.until_loaded(Replica::adopt_copy).await?;
         self.inspect().await.map(|()| saved)
     }
