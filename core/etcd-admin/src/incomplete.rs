@@ -3,6 +3,9 @@
 //! A writer that fills the registry in several entries marks it before the first, and clears the
 //! mark after the last. So the mark survives a crash of the writer, and every copy of the registry
 //! that has a part of the data has the mark too. Every bulk reader asks [`Incomplete::of`].
+//!
+//! The mark is a key beside the data. Other members would not see a file on the writer's node, and
+//! a new kind of log entry would need a feature level.
 
 use core::fmt;
 

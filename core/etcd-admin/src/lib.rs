@@ -4,6 +4,9 @@
 //!
 //! Each is one [`Record`] under a reserved key of the registry. A host reads it, applies a change,
 //! and writes it back with a compare-and-swap, so the changes of all members have one order.
+//!
+//! As ordinary keys they need no new kind of log entry, and backups include them. The cost is that
+//! a user's call on a follower first asks the leader for its revision.
 #![no_std]
 #![deny(missing_docs)]
 

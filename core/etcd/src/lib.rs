@@ -3,6 +3,10 @@
 //! [`Backend`] answers the same requests and watches as a member of a Quorate cluster, and turns them
 //! into the etcd calls of [`api`]. `docs/protocols/etcd-backend.md` explains why that is safe.
 //!
+//! The state is stored as etcd's own keys and leases, so a renewal writes nothing and `etcdctl` can
+//! read it. With etcd as the consensus log, every renewal would grow its history. The cost is that
+//! the registry has only the features of level 1.
+//!
 //! - `records` and `keyspace`: what is stored under which key, and queries of it.
 //! - `job`: the calls that make up each request.
 //! - `connection`: which etcd member to use. `session`: fencing of writes whose response was lost.

@@ -6,6 +6,9 @@
 //!
 //! `Debug`, `Hash` and the serialized form equal those of the standard collections. Public types
 //! use the standard ones, and large tables that are cloned use [`CowMap`](crate::cow::CowMap).
+//!
+//! In a single sorted vector an insertion would take linear time. The cost of this module is a
+//! second ordered map beside the standard one.
 
 mod entry;
 mod iter;

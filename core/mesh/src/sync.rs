@@ -42,6 +42,9 @@
 //! streamed until the receiver stops the sender. Here they are requested in batches, sized by an
 //! estimate from the first cells, because a node has many peers and must bound the data in flight
 //! to each.
+//!
+//! No cursor is kept for a peer. It would save one message, but be wrong after either node's disk
+//! is restored.
 
 use alloc::vec::Vec;
 use core::{fmt, mem};

@@ -27,6 +27,10 @@
 //! removal replaces only the additions that it has seen, so a concurrent addition survives (an
 //! *observed-remove* set: Shapiro, Preguiça, Baquero, Zawirski, *A comprehensive study of
 //! Convergent and Commutative Replicated Data Types*, 2011, section 3.3.5).
+//!
+//! **A delete removes only the writes that its author has seen.** No read therefore depends on a
+//! tombstone, and pruning one is safe. If deletes won by their timestamps, pruning a tombstone
+//! would change the winner.
 
 mod image;
 mod name;

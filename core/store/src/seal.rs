@@ -32,6 +32,9 @@
 //! data, so a ciphertext is invalid in any other store, chain or position.
 //!
 //! `docs/protocols/sealing.md` lists the information that encryption does not hide.
+//!
+//! **An entry may arrive before its key.** Mirrors, and members that lack the key, must store every
+//! entry: holding one back would leave a gap that sync could not close.
 
 mod keyring;
 

@@ -15,6 +15,9 @@
 //!
 //! An open store costs a node, a file and memory. Beyond the first few, a store is *dormant* until a
 //! peer or an owner asks for it, and again once nobody has been connected for a while.
+//!
+//! Each store is an ordinary node so that mirroring needs no sync protocol of its own, and so that
+//! deleting a store frees its space at once.
 
 mod open;
 mod repair;

@@ -16,7 +16,8 @@
 //! key with the node, exchanges no peer messages, and receives votes from the store through the
 //! same interface as from a Nostr relay. It therefore runs on its own instance of the generic host,
 //! with a record log in its own directory. Production runs exactly the code that the simulated
-//! fleet exercises, and corruption in one log does not affect the other.
+//! fleet exercises, and corruption in one log does not affect the other. The cost is a second file,
+//! and that votes are stored twice.
 //!
 //! ```text
 //! DATA/rollout/log.redb       the state machine's durable records

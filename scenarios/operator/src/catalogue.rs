@@ -1,5 +1,8 @@
 //! Every command of the binary, and how the operator uses it. A run does not start while a command
 //! is missing here.
+//!
+//! The operator draws commands, and not control requests, of which one command may send several. So
+//! it covers the command line too, and a person can type its transcripts.
 
 use std::collections::BTreeSet;
 

@@ -28,7 +28,8 @@
 //! This is Plumtree (Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", 2007) with one tree
 //! per author, as in Secure Scuttlebutt. Unlike in Plumtree, links start lazy and are grafted
 //! instead of starting eager and being pruned. Building a tree therefore sends no duplicate
-//! entries, and an author that writes only once gets no tree.
+//! entries, and an author that writes only once gets no tree. A single tree for all authors would
+//! be the fastest for none of them.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

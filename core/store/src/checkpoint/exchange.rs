@@ -1,4 +1,7 @@
 //! The messages of the checkpoint protocol, and the state of an incoming snapshot.
+//!
+//! Proposals and signatures are messages because they are transient. As entries they would stay
+//! until the next pruning.
 
 use alloc::vec::Vec;
 use core::fmt;

@@ -1,5 +1,10 @@
 //! The audit log. Each administrative change is a line in the node's log, and a record that all
 //! members keep. Lock and key changes are too frequent for that, and only get the line.
+//!
+//! The records have random ids and form a set, which members reconcile by day. So recording needs
+//! no quorum, and a restored disk causes no conflict. The registry would record nothing during an
+//! outage, and in a store each automatic write could fork a chain after a rollback. The cost is
+//! that records are not signed.
 
 mod events;
 pub(crate) mod files;

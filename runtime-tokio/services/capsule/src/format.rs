@@ -10,6 +10,9 @@
 //!
 //! Values are encoded with postcard. The state is the machine's in-memory structure, so only the
 //! release that wrote a capsule can read it.
+//!
+//! With that state and the recorded results of the private key, a replay is exact and needs no key,
+//! which matters more here than a stable format.
 
 use std::fmt;
 use std::ops::Range;

@@ -1,7 +1,8 @@
 //! Shows a store as files, through FUSE. See `docs/guides/mount.md`.
 //!
 //! The mount is a client of the node's control socket. It keeps no copy of the store: each lookup
-//! asks the node, and the kernel caches the answer briefly.
+//! asks the node, and the kernel caches the answer briefly. A cached tree, fed by a watch, would
+//! make its memory grow with the store.
 //!
 //! - `names`: keys as paths.
 //! - `store`: requests to the node.

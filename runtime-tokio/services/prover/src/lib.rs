@@ -1,7 +1,9 @@
 //! Maintains the Merkle tree of a store and creates proofs.
 //!
 //! A store has no tree until a root or a proof is requested. Each request first brings the tree up
-//! to date from the difference between two snapshots, so writes never wait for it.
+//! to date from the difference between two snapshots, so writes never wait for it. A tree inside
+//! the store would make stores without proofs pay too. The cost is that the changed values are read
+//! back.
 //!
 //! - `state`: one store's tree, and the snapshot that it describes.
 //! - `items`: reading values. `published`: the signed roots that members write to the store.

@@ -4,6 +4,9 @@
 //! name each forwarded request, log entry and store entry, so a table maps those names to trace
 //! contexts. A message that concerns a traced [`Subject`] is followed in its frame by the context,
 //! but only if the peer advertises [`feature::TRACE_CONTEXT`].
+//!
+//! A context in requests and log entries would need a feature level, and take space on disk. The
+//! cost of this table is that no scenario covers it.
 
 #[cfg(test)]
 mod tests;

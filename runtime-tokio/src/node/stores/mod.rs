@@ -10,7 +10,8 @@
 //! **Each secondary store works like the main store.** It has its own chains, record log, merge
 //! state, checkpoints and store key, and runs on its own host, on a named endpoint of the node's
 //! single listener. Writes to one store have no effect on another. The stores share the node's key
-//! and the list of members.
+//! and the list of members. Prefixes of keys in one store could not do that: every node would store
+//! everything.
 //!
 //! **The main store declares the others** ([`declared`]): each one's name, creator, creation time
 //! and members. Every member for which a store is declared creates its replica automatically,

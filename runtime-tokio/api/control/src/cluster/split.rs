@@ -1,4 +1,6 @@
 //! Reports a cluster that has split because several survivors each ran `cluster recover`.
+//!
+//! The halves are never merged, because neither can tell which one to keep.
 
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;

@@ -2,6 +2,8 @@
 //!
 //! A page has a header, a table of elements, and their keys and values. It may continue over further
 //! pages. Pages 0 and 1 name the root bucket, whose values name the roots of the others.
+//!
+//! The ports of bbolt map a whole file. This code streams it page by page, in constant memory.
 
 use std::fs::File;
 use std::hash::Hasher;
