@@ -20,6 +20,9 @@
 //!
 //! No snapshot is taken while the log is damaged or incomplete, because only a full replay detects
 //! the losses again.
+//!
+//! An index on disk would need no snapshots, but every write would have to update it. Mesh
+//! scenarios compare a start from a snapshot with a full replay.
 
 use alloc::vec::Vec;
 

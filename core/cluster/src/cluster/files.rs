@@ -12,6 +12,10 @@
 //! **Jobs.** All file access is in [`FileJob`]s, which the host runs in the background and in any
 //! order. That is safe because no name is ever reused, and a file is deleted only after the journal
 //! record that stops listing it is durable. Files that a crash leaves unlisted are deleted at startup.
+//!
+//! **Why increments.** A compaction then costs only what was written since the last one, and a
+//! lagging follower fetches only that. Values in a file of pages would turn reads into effects, and
+//! need defragmentation. The cost is that the registry must fit in memory.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

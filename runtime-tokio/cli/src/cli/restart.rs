@@ -1,4 +1,7 @@
 //! Starts a node again in the same process, for a repair that needs its log closed.
+//!
+//! The process does not exit, because there may be no service manager to start it again. The node's
+//! applications move meanwhile.
 
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,8 @@
 //! A durable database commit writes all pages up to the root and waits for them. In the WAL, a
 //! group of changes is one write into a preallocated file and one `fdatasync`. A WAL checkpoint
 //! later moves many groups into the database in one background commit. Until then they are also
-//! kept in memory for readers: see [`Recent`].
+//! kept in memory for readers: see [`Recent`]. A second journal would do the same, but writers
+//! would wait while it starts a new segment.
 //!
 //! **The file** is a ring buffer of groups. Each starts at a multiple of 8 and has the layout
 //!
