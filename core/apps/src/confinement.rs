@@ -1,5 +1,9 @@
 //! What an application's access token permits: its own keys, locks and events, and whatever the setting
 //! `confine` adds. The token is valid for one run.
+//!
+//! A program gets a token for the HTTP API, which already enforces prefixes, and not a filtered
+//! control socket. It also needs its own user, since the node's user can read the node's key. The
+//! cost is that it cannot run `quorate` commands.
 
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -4,6 +4,8 @@
 //! on it, which begins at the size of the cluster, and rises in the same write that adds a replica to the set.
 //! So the program needs no restart, and never waits for a node that has not caught up. The loss of a
 //! node changes nothing: only an operator who removes one [lowers](Synced::limit_copies) the limit.
+//!
+//! Rewriting the definition instead would restart the program, and lose the author's number.
 
 use alloc::collections::BTreeSet;
 

@@ -13,6 +13,9 @@
 //! | is in the table | no node has started | lets the first node start |
 //! | is not in the table | does not hold the lock | does nothing |
 //!
+//! A standby that fails its check still campaigns, with a low priority. The check may be wrong, so
+//! a failover tries that node last instead of never.
+//!
 //! **Pools** have no lock. A pool may briefly have one instance too many, but should never have one
 //! too few. An instance that was removed from the table, because its node is being drained or was
 //! partitioned, therefore runs until enough others are ready.

@@ -9,7 +9,8 @@
 //! other nodes ([`Following`]). Each of those sends only the events published locally, filtered by
 //! the follower's subscriptions ([`Interest`]). An event is therefore delivered once, and one
 //! publisher's events arrive in order as long as it publishes to one node. In a large mesh a node
-//! follows only the nodes that publish to its subjects ([`WantedSubjects`]).
+//! follows only the nodes that publish to its subjects ([`WantedSubjects`]). Publishers never wait
+//! for a subscriber. As entries of a store, each event would have to be signed, stored and pruned.
 //!
 //! A broken connection resumes from its last position. If the events published in the meantime are
 //! no longer buffered, all subscribers receive a [gap](FeedItem::Gap) marker instead, so that the loss

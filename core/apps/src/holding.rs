@@ -4,7 +4,9 @@
 //! Two machines with the same address are worse than none: clients are split between them, and each
 //! believes that it is the only server. A node that is killed or hangs cannot remove the address,
 //! so **the kernel removes it**. The address is assigned with a limited lifetime (`valid_lft`),
-//! which is extended for as long as the lease of the application's lock is renewed.
+//! which is extended for as long as the lease of the application's lock is renewed. The watchdog
+//! could be killed before it removes the address, and VRRP would be a second election, which could
+//! disagree with the lock.
 //!
 //! **Lifetime.** The lifetime ends [`LATE_MS`] before the lease does, because the kernel checks its
 //! addresses once a second and may be that late. The kernel also counts in whole seconds, so a

@@ -3,6 +3,10 @@
 //! The registry has the [`Location`] of each partition's current directory. A new owner copies that
 //! directory, records the new location under its fencing token, and only then assigns the partition
 //! to its program. The old directory is deleted after that, so an interrupted transfer loses nothing.
+//!
+//! There is one current copy, because partitions are not replicated. So a new owner waits for a
+//! node that is down, unless `discard_after` says otherwise. A partition is also unavailable during
+//! its transfer.
 
 use alloc::format;
 use alloc::string::String;

@@ -23,7 +23,8 @@
 //! two ways. Its node deletes it once the program has released the partition or has exited. Or it
 //! expires with the lease of the node's membership lock, by which time the watchdog has killed the
 //! program. The same rule keeps a singleton from running twice. The revision at which the key was
-//! created is the partition's *fencing token*, which only increases.
+//! created is the partition's *fencing token*, which only increases. A lock for each partition
+//! would take hundreds of leases.
 //!
 //! **Fast failover.** No coordinator has to name a dead node's successors. Each member computes
 //! them from the table and the current members, using the same function as the placer. Each member

@@ -3,6 +3,11 @@
 //! Every node with an ingress derives its routes from its view of the registry, which may be stale.
 //! That is safe, because the node of an instance admits a connection only while the instance is
 //! ready, and a request that was refused has not been sent.
+//!
+//! That node also waits for the connections to close before it stops the program, so the report
+//! `stopping` is the only signal that draining needs. Without a quorum that report reaches nobody,
+//! and the stop waits for `http.drain`. If the node proxied HTTP a second time, its refusal would
+//! come only after the body.
 
 use alloc::collections::BTreeSet;
 use alloc::format;

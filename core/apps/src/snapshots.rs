@@ -2,6 +2,11 @@
 //!
 //! A *snapshot* has all of the data. An *increment* has the pages that changed since the snapshot or
 //! the previous increment.
+//!
+//! A snapshot is an ordinary backup of one application, so encryption, verification and restore
+//! need no second format. After an outage of the location one increment catches up, whereas a
+//! shipped WAL would queue on disk. The cost is that each new primary starts with a snapshot, which
+//! reads all data.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -7,7 +7,8 @@
 //! it. Nodes [merge](Timeline::merge) each other's moves, which settles that difference and fills
 //! in what a node missed while it was down.
 //!
-//! Nothing acts on the timeline. It exists for operators.
+//! Nothing acts on the timeline. It exists for operators. It is not stored, so it is lost if all
+//! members stop at once.
 
 use alloc::vec::Vec;
 use core::ops::Range;

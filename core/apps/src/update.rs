@@ -16,6 +16,9 @@
 //!
 //! The record has a key of its own, which earlier versions ignore. It applies only while its
 //! definition is the current one, so a writer that does not know of it ends the trial.
+//!
+//! Because the previous definition is in the registry, the placer rolls back without the client. A
+//! longer history of definitions belongs in version control.
 
 use alloc::format;
 use alloc::string::String;

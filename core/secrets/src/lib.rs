@@ -3,6 +3,10 @@
 //! Each value is encrypted with a key of its own, which is wrapped for the public key of each node that
 //! may read it. Any such node can wrap it for another, so nodes join and rotate their keys without the
 //! operator setting the secret again.
+//!
+//! In the registry, a new value and the restart of its users are one transaction. In an encrypted
+//! store the value could arrive after the restart, and an unencrypted backup would have it in the
+//! clear.
 #![no_std]
 #![deny(missing_docs)]
 

@@ -2,6 +2,9 @@
 //!
 //! Each command gets its own UTS and mount namespaces just before it is executed, with an `/etc/hosts` in
 //! which the name resolves. A user other than root also needs a user namespace, in which it keeps its ID.
+//!
+//! One mechanism thus serves programs, hooks, checks and units, while the watchdog keeps the
+//! machine's view. `LD_PRELOAD` would miss static programs.
 
 #[cfg(target_os = "linux")]
 mod namespaces;

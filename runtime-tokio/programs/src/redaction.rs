@@ -2,6 +2,9 @@
 //!
 //! All secrets are searched for at once, in the raw bytes, before anything is decoded, trimmed or cut. A
 //! long secret is searched for in pieces, so that it is also found if the program has cut or escaped it.
+//!
+//! Redacting the finished message would miss a secret that was cut or decoded on the way. The cost
+//! is that ordinary text is hidden too if it equals a piece of a secret.
 
 use std::collections::BTreeMap;
 use std::fmt;

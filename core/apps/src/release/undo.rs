@@ -8,6 +8,10 @@
 //! Preparing ──▶ Running ──▶ Undone
 //!     └────────────┴──────▶ Kept
 //! ```
+//!
+//! Standbys record their points before the command too, so a failover can finish the undo. A slow
+//! one delays the command by up to three seconds. Counting the program's replies could not tell
+//! whether an undo is safe: it would miss direct ports and workers.
 
 use alloc::string::String;
 use alloc::vec::Vec;

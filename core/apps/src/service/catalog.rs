@@ -6,6 +6,9 @@
 //! needlessly but never misses a change. This applies to a service with no instances, which gets
 //! the revision of the last change to any service, and to all services after the registry is
 //! reloaded.
+//!
+//! Every node has the whole catalogue, so lookups ask neither the leader nor a server, and work
+//! during a partition.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -34,7 +34,8 @@
 //!
 //! **Fail-safe without a third site.** The operator can take the witness's role ([`OPERATOR`]). It
 //! grants no leases, so the primary zone needs them from every standby, and a promotion is an
-//! election, which waits for them to expire. The new primary needs leases once all zones answer.
+//! election, which waits for them to expire. The new primary needs leases once all zones answer. So
+//! there is only one lease protocol to verify.
 //!
 //! **No timestamps are stored or compared between nodes**, only durations. A zone consists of many nodes with
 //! unrelated clocks, and any of them may answer. A zone's promises are stored in its registry,

@@ -1,5 +1,9 @@
 //! Makes a removal final. A removed machine may have any credential that existed before, and can take a
 //! new node id. So a credential admits nodes only until the next removal.
+//!
+//! This follows from the membership, so it needs no write, and holds whoever removes a member.
+//! Recording which machine had which secret would not do, because a file can be copied. The cost is
+//! that after a removal only join tokens admit nodes.
 
 use alloc::vec::Vec;
 

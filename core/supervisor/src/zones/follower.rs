@@ -2,6 +2,10 @@
 //! follower replicates its databases in rounds: it finds a source, checks that its own files are
 //! untouched, fetches and applies the pages that differ, and publishes a report. Once this zone is
 //! promoted, it releases the files to the program.
+//!
+//! Comparing pages, as a lagging replica does, works after any pause and in either direction.
+//! Shipping a log would need a second protocol to catch up. The cost is 8 bytes for each page in
+//! every round that finds changes.
 
 use alloc::boxed::Box;
 use alloc::format;

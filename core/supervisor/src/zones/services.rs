@@ -1,5 +1,9 @@
 //! Service discovery between zones. One node of each zone polls the others for the instances of the
 //! [shared](quorate_apps::federation) services, and registers them under its own lease.
+//!
+//! They are then ordinary entries of the catalogue, so DNS, the Consul API, Prometheus and watches
+//! need nothing new. Forwarding queries would make every lookup depend on the link between the
+//! zones.
 
 use alloc::format;
 use alloc::string::String;

@@ -7,6 +7,9 @@
 //!
 //! The process does nothing but wait for two signals. Its name does not contain `quorate`, so it
 //! survives a `pkill -9 quorate` that kills the node and all watchdogs.
+//!
+//! A PID namespace would also end all descendants, but it changes the program's process ids. A
+//! cgroup needs privileges and a live process, so it is only the fallback.
 
 use std::fs::File;
 use std::io;

@@ -2,6 +2,9 @@
 //!
 //! A stream begins with a [`Request`] and its [`Answer`]. An archive follows in pieces, each after its
 //! length. An empty piece ends it, and is followed by the sender's verdict.
+//!
+//! Streaming needs no second copy on disk. As a blob of the store, an image would be on every
+//! member and in every backup. The cost is that each copy sends all layers.
 
 use std::env::consts::ARCH;
 use std::io;

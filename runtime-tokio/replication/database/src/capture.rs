@@ -11,6 +11,9 @@
 //! pages that differ. The exception is a file that a replica has lent: see `verify`.
 //!
 //! `attached` describes the locks, and `log` describes commits without checksums.
+//!
+//! SQLite's hooks are no alternative, because they work only in the connection that writes. A FUSE
+//! file system would slow down all of the program's I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,7 @@
 //! Refuses what the archive cannot replicate: a call of the program fails, and anything that a capture finds
 //! fails that capture before it is committed.
+//!
+//! A warning would come after the program has acknowledged the data.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path;

@@ -4,6 +4,8 @@
 //!
 //! A socket needs neither a port nor a server in the program, so any number of programs can run on
 //! one machine. Each side also notices immediately when the other has exited.
+//!
+//! With HTTP callbacks, a program that hangs would look like one that is slow.
 
 use std::fs::{self, Permissions};
 use std::io;

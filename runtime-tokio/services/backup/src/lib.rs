@@ -1,7 +1,9 @@
 //! Backup repositories: where backups are stored, and in what format. What a backup contains is up to the caller.
 //!
 //! A backup is a list of *parts*, each a byte stream. Streams are cut into chunks at content-defined boundaries, and a
-//! chunk is stored under its hash, so a repeated backup stores only the chunks that changed.
+//! chunk is stored under its hash, so a repeated backup stores only the chunks that changed. Each
+//! backup is still complete, and can be deleted by itself. In a chain of deltas, one corrupt link
+//! would lose all later backups.
 //!
 //! ```text
 //! chunks/HASH      a piece of a part, shared by all backups that contain it

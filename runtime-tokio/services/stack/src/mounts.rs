@@ -1,4 +1,7 @@
 //! Decides where each mount's data is: in the stack's volume, in the project's secret, or on the machine.
+//!
+//! A writable absolute path is replicated unless the user excludes it, so only a path that already
+//! has data needs a question. The cost is that the machine's own programs do not see those files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -3,6 +3,8 @@
 //!
 //! A setting is kept as it was written only if substituting it here gives what Compose has given. A variable that
 //! is used anywhere else is *fixed*: it may decide a mount or a port, which only a deploy can review.
+//!
+//! Storing the files and reading them again would make `quorate env` depend on Compose.
 
 use std::collections::{BTreeMap, BTreeSet};
 

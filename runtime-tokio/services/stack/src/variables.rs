@@ -2,6 +2,9 @@
 //!
 //! Compose reads each file that exists, so that a value needs no second parser, and then gets the merged values
 //! in its environment.
+//!
+//! The variables are stored in the project's secret, and not under keys of their own, so a failed
+//! deploy and a rollback restore them together with the version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};

@@ -1,5 +1,8 @@
 //! Compares the pages of an open database with their checksums, so that damage is found while
 //! another replica is intact.
+//!
+//! A difference that no commit explains is damage, even on the primary. Adopting it as a change
+//! would overwrite the intact replicas.
 
 use alloc::string::ToString;
 

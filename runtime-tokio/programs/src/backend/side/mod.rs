@@ -7,6 +7,10 @@
 //! systemd, and the command is killed as soon as its proxy is gone.
 //!
 //! A custom backend's commands run on the host, as its `start` does, and a stack's through Compose.
+//!
+//! The engine's `exec` would not do: it cannot be killed, it bypasses the commit gate, and a
+//! release command runs before the program's container exists. The cost is that a command sees only
+//! the program's mounts, and not its other files.
 
 mod container;
 pub(crate) mod init;

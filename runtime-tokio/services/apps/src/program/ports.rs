@@ -1,4 +1,7 @@
 //! Serves a stack's published TCP ports in the engine's place, so that the replies on them wait.
+//!
+//! Routing or firewall rules could not hold a reply. The cost is that the service does not see the
+//! client's address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,8 @@
 //! Which of an application's artifacts are extracted on this node, and which of them can be used.
+//!
+//! An artifact is extracted once in each run of the node, and again if its files change. So no
+//! checksums of extracted files have to be stored, but a node's first start of a program waits for
+//! the extraction.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,10 @@
 //! Keeps artifacts in the main store, each encrypted with a key that is a secret.
+//!
+//! As a blob, an artifact needs nothing new to be replicated and backed up, and later nodes get its
+//! key as they get any secret. The definition has the digest of the plaintext, and not a random
+//! name, because a snapshot relies on the same files being the same version in every cluster. The
+//! costs are that a reader of the definition can test guesses at a whole artifact, and that
+//! versions share no chunks in a backup.
 
 mod format;
 
