@@ -10,6 +10,8 @@
 //!
 //! A restarted voter must honour what it has stated. It therefore *reserves* a rounded-up
 //! duration, which the host stores before the answer leaves, and stays bound that long at startup.
+//!
+//! One timeout in the membership would be simpler, but could not change while elections fail.
 
 use quorate_machine::{NodeId, Time};
 

@@ -1,6 +1,8 @@
 //! Records the point-in-time history of a database on each node that has a replica, so that an
 //! operator can restore an earlier state. Changed pages are recorded every few seconds, outside the
-//! commit path.
+//! commit path. The databases are recorded directly before the files, so restored rows refer to no
+//! later file. A file that is deleted in between is missing for its row. Avoiding that would pause
+//! the program for every point.
 //!
 //! ```text
 //! DATA/apps/NAME/past/DB/           the history, in the format of backups
