@@ -164,7 +164,10 @@ impl Supervisor {
 
     fn application(&mut self, cx: Cx, name: &Name) -> &mut Application {
         if !self.applications.contains_key(name) {
-            self.last_range = self.last_range % (u64::MAX >> TICKET_BITS) + 1;
+            // The numbers wrap around, and another application may have had its range all that time.
+            let mut ranges = (self.last_range + 1..=u64::MAX >> TICKET_BITS).chain(1..);
+            let free = ranges.find(|range| !self.ranges.contains_key(range));
+            self.last_range = free.expect("there are more ranges than applications");
             self.ranges.insert(self.last_range, name.clone());
             let port = Port::new(cx.me, self.last_range << TICKET_BITS);
             let application = Application::new(cx.now, self.config.standby.remove(name));
