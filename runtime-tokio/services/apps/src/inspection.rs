@@ -25,7 +25,7 @@ use quorate_programs::executable::{self, Defect};
 use quorate_programs::images::Need;
 use quorate_programs::libraries::{LIBRARY_PATH, Loadable};
 use quorate_programs::probe::Probe;
-use quorate_replica_host::databases::{directories, path_of};
+use quorate_replica_host::databases::{directories, foreign_directories, path_of};
 use quorate_units::format_size;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -57,6 +57,10 @@ pub(crate) enum Obstacle {
     NeedsRoot(String),
     #[error("the user `{0}` has no access to {1}: `chmod o+rx` it, or set `user = \"root\"`")]
     NoAccess(String, PathBuf),
+    #[error(
+        "the user `{0}` cannot write to the directory of its database: run `chown {0} {1}`, or set `user = \"root\"`"
+    )]
+    ReadOnly(String, PathBuf),
     #[error("`{0}` is missing: install it")]
     NoScript(String),
     #[error("`{0}` is missing or not executable: install it")]
@@ -76,6 +80,19 @@ pub(crate) enum Obstacle {
     ForeignDirectory(PathBuf),
     #[error("{0} does not have the primary's snapshots: mount the same directory on all nodes")]
     SnapshotsNotShared(PathBuf),
+}
+
+/// Permission bits, as others have them in a file's mode.
+const WRITE: u32 = 0o2;
+const EXECUTE: u32 = 0o1;
+
+/// Returns whether `path` exists, and `user` certainly lacks a permission for it.
+fn is_denied(user: &users::Account, path: &Path, permission: u32) -> bool {
+    let Ok(found) = fs::metadata(path) else { return false };
+    let groups = users::groups_of(&user.name, user.gid).unwrap_or_default();
+    let may_be_in_group = groups.contains(&found.gid()) || fs::group_rights(path).is_some();
+    let bits = if may_be_in_group { permission << 3 | permission } else { permission };
+    found.uid() != user.uid && found.mode() & bits == 0
 }
 
 /// One application on this node.
@@ -160,9 +177,10 @@ impl Inspector {
         all.filter(move |_| is_on_host)
     }
 
-    /// Checks that the programs and scripts of `run`, `release` and jobs exist.
+    /// Checks that the programs and scripts of `run`, `release` and jobs exist, and can write their databases.
     pub(crate) fn check_own_commands(&self) -> Result<(), Obstacle> {
-        self.own_commands().try_for_each(|words| self.check_command(words))
+        self.own_commands().try_for_each(|words| self.check_command(words))?;
+        self.check_database_directories()
     }
 
     fn obstacles(&self, snapshots: Option<&Path>) -> Vec<String> {
@@ -177,6 +195,7 @@ impl Inspector {
             self.check_space(),
             self.check_inodes(),
             self.check_owners(),
+            self.check_database_directories(),
             definition.dir.as_ref().map_or(Ok(()), |dir| self.check_access(Path::new(dir))),
             snapshots.map_or(Ok(()), check_shared),
         ];
@@ -250,21 +269,27 @@ impl Inspector {
         }
     }
 
+    /// Returns the program's user, unless that is root or belongs to a container.
+    fn unprivileged_user(&self) -> Option<users::Account> {
+        let name = self.definition.user.as_ref().filter(|_| self.definition.image.is_none())?;
+        find_user(name).ok().filter(|user| user.uid != 0)
+    }
+
+    /// SQLite creates the WAL beside the database.
+    fn check_database_directories(&self) -> Result<(), Obstacle> {
+        let Some(user) = self.unprivileged_user() else { return Ok(()) };
+        let mut foreign = foreign_directories(&self.folder, &self.definition).into_iter();
+        let closed = foreign.find(|it| !self.is_replicated(it) && is_denied(&user, it, WRITE));
+        closed.map_or(Ok(()), |directory| Err(Obstacle::ReadOnly(user.name, directory)))
+    }
+
     /// Checks that the program's user may run or enter `path`.
     fn check_access(&self, path: &Path) -> Result<(), Obstacle> {
-        let name = self.definition.user.as_ref().filter(|_| self.definition.image.is_none());
         // The application's own directory admits the user only at the start.
-        let name = name.filter(|_| !path.starts_with(&self.folder));
-        let Some(user) = name.and_then(|it| find_user(it).ok()).filter(|it| it.uid != 0) else {
-            return Ok(());
-        };
-        let groups = users::groups_of(&user.name, user.gid).unwrap_or_default();
-        let is_closed = |path: &&Path| {
-            let Ok(found) = fs::metadata(path) else { return false };
-            let may_be_in_group = groups.contains(&found.gid()) || fs::group_rights(path).is_some();
-            let bits = if may_be_in_group { 0o011 } else { 0o001 };
-            found.uid() != user.uid && found.mode() & bits == 0
-        };
+        let user = self.unprivileged_user().filter(|_| !path.starts_with(&self.folder));
+        let Some(user) = user else { return Ok(()) };
+
+        let is_closed = |path: &&Path| is_denied(&user, path, EXECUTE);
         // An application's own user is let through the directories on the way.
         let is_own = own_user::IDS.contains(&user.uid);
         let checked = if is_own { usize::from(!path.is_dir()) } else { usize::MAX };

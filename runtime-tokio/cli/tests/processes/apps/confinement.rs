@@ -142,3 +142,23 @@ async fn an_application_that_has_run_as_root_keeps_that_user() {
     assert_eq!(output_of(&node, "shop", "after:", "id -u").await, "0");
     assert_ne!(output_of(&node, "mail", "new:", "id -u").await, "0");
 }
+
+#[tokio::test]
+async fn a_deploy_is_refused_where_its_user_cannot_write_the_database() {
+    if !quorate_platform::users::can_mount() {
+        return crate::not_run::needs("root, for the applications' own users");
+    }
+    let mut node = TestNode::new();
+    start_with_own_users(&mut node);
+    node.run(&["cluster", "init"]).ok();
+
+    let home = tempfile::tempdir().unwrap();
+    let [database, definition] = ["main.db", "app.toml"].map(|it| home.path().join(it));
+    let text =
+        format!("name = 'shop'\nrun = ['sleep', '999']\ndatabase.main.path = {}", json!(database));
+    fs::write(&definition, text).unwrap();
+
+    let refusal = node.run(&["deploy", definition.to_str().unwrap()]).err;
+    assert!(refusal.contains("cannot write to the directory of its database"), "{refusal}");
+    assert!(!database.exists());
+}

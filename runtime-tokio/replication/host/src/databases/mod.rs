@@ -294,6 +294,20 @@ pub fn path_of(folder: &Path, app: &Name, path: &str) -> PathBuf {
     folder.join(app.as_str()).join("files").join(path)
 }
 
+/// Returns the directories of an application's databases that somebody else has created on this machine.
+/// The node leaves their owner as it is.
+#[must_use]
+pub fn foreign_directories(folder: &Path, definition: &Definition) -> Vec<PathBuf> {
+    let own = folder.join(definition.name.as_str());
+    let foreign = definition.database.iter().filter_map(|(name, database)| {
+        let path = path_of(folder, &definition.name, &database.path);
+        let created = ownership::created(&own.join("database").join(name.as_str()));
+        let directory = path.parent()?.to_owned();
+        (!directory.starts_with(&own) && !created.contains(&directory)).then_some(directory)
+    });
+    foreign.collect()
+}
+
 /// Refuses a database's `path` if it names one of the node's own files, which a replica would replace.
 pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<()> {
     let leaves_its_start = path.components().any(|part| part == std::path::Component::ParentDir);
