@@ -6,11 +6,12 @@ mod passage;
 use std::env;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, fchown, lchown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::errno::Errno;
+use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access, geteuid};
 use quorate_core::apps::own_user;
 use quorate_platform::fs::{self, File};
@@ -167,6 +168,7 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), AccountErr
             let open = format!("/proc/self/fd/{}", directory.as_raw_fd());
             if own_user::IDS.contains(&uid) {
                 give_contents(open.as_ref(), &found, (uid, gid))
+                    .and_then(|()| close_to_others(open.as_ref(), &found))
                     .map_err(|error| failed(path, error))?;
             }
             chown(open, Some(uid), new_group(&found, gid)).map_err(|error| failed(path, error))?;
@@ -186,6 +188,11 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), AccountErr
         }
     };
     spec.owned.iter().try_for_each(|path| give_one(path).map_err(|error| failed(path, error)))
+}
+
+/// Other applications have users too, and the files that are there already may be readable by all.
+fn close_to_others(directory: &Path, own: &fs::Metadata) -> io::Result<()> {
+    fs::set_permissions(directory, fs::Permissions::from_mode(own.mode() & !0o007))
 }
 
 /// Gives away root's files in `directory`. Each directory changes after its contents, and only root can write
@@ -283,6 +290,9 @@ fn switch_to_own(
     passage::open(command, &current).map_err(|error| AccountError::Passage(name.into(), error))?;
     let switched = users::switch_keeping_ports(uid, gid, groups);
     switched.map_err(|error| AccountError::Switch(name.into(), error))?;
+
+    // What it creates, such as a database in a shared directory, is closed to other applications.
+    umask(Mode::S_IWGRP | Mode::S_IRWXO);
 
     // A file can be renamed between a relative and an absolute path only if both are in the same mount.
     check_passage(name, &current, "its `dir`")?;

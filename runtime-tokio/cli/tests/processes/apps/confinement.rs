@@ -125,6 +125,11 @@ async fn an_application_has_only_its_own_files_and_keys() {
     let (other, rest) = mail.split_once(' ').unwrap();
     assert!(other.starts_with("quorate-app-") && other != user && rest == "403", "{mail}");
     assert_eq!(fs::metadata(&node.data).unwrap().mode() & 0o777, 0o700);
+
+    // Their own modes close them too, as they must at an absolute path.
+    for path in ["apps/shop/files/data", "apps/shop/files/data/a"] {
+        assert_eq!(fs::metadata(node.data.join(path)).unwrap().mode() & 0o007, 0, "{path}");
+    }
 }
 
 #[tokio::test]
