@@ -131,6 +131,7 @@ async fn rebuilt_machines_wait_for_the_survivor_instead_of_founding_again() {
     survivor.synced().await;
     let mesh = survivor.status()["store"].clone();
     survivor.kill();
+    let lost = [first.id.clone(), second.id.clone()];
     drop((first, second));
     let mut rebuilt = [TestNode::new(), TestNode::new()];
     rebuilt.iter_mut().enumerate().for_each(|(host, node)| hosts.start(node, host));
@@ -138,9 +139,16 @@ async fn rebuilt_machines_wait_for_the_survivor_instead_of_founding_again() {
     rebuilt[0].until("the two have met", is_waiting).await;
     rebuilt[0].run(&["reg", "put", "key", "value"]).refused(5);
     hosts.start(&mut survivor, 2);
+
+    // The survivor cannot tell whether the others have removed somebody, so it admits nobody yet.
+    let is_told = |status: &Json| status["joining"].to_string().contains("cluster recover");
+    rebuilt[0].until("it learns why it waits", is_told).await;
+    assert_ne!(rebuilt[0].status()["store"], mesh);
+
+    let recover = ["cluster", "recover", "--without", &lost[0], "--without", &lost[1]];
+    survivor.until("it has recovered", |_| survivor.run(&recover).code == 0).await;
     for node in &rebuilt {
         node.until("it is in the old mesh", |status| status["store"] == mesh).await;
-        assert!(node.run(&["cluster", "init"]).refused(5).contains("cluster recover"));
     }
 }
 

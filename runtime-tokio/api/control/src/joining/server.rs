@@ -34,6 +34,8 @@ use crate::protocol::properties::Audit;
 const MAX_SERVING: usize = 256;
 /// Time limit for receiving a request, and for sending its response.
 const TRANSFER: Duration = Duration::from_secs(5);
+/// Time limit for catching up before an admission.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time between two log lines about refused credentials.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -158,8 +160,13 @@ impl Admission {
             Some(policy) => policy.admit(node, peer, attestation).await?,
             None => grant.role,
         };
-        let state = node.standing(peer).await?;
+
         // With etcd's flags, each new node needs `member add` instead.
+        let is_enrolling = matches!(request, Request::Enroll { .. });
+        if policy.is_none() && !is_enrolling && node.standing(peer).await?.is_none() {
+            self.learn_of_removals().await?;
+        }
+        let state = node.standing(peer).await?;
         let is_superseded = policy.is_none() && grant.removals != node.removals().await?;
         match (request, state) {
             (_, Some(State::Removed | State::Forked)) => Ok(Response::Refused(Refusal::Removed)),
@@ -170,6 +177,34 @@ impl Admission {
             }
             _ => self.admit(peer, signed).await,
         }
+    }
+
+    /// Catches up with the cluster's leader. A member that is cut off, or was switched off, may have missed a
+    /// removal, and would admit the removed machine for good.
+    async fn learn_of_removals(&self) -> Result<(), Failure> {
+        let node = &self.hosted.node;
+        let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
+        let status = node.cluster().status().await.map_err(failed)?;
+        if status.cluster.is_none() || node.cluster().is_external() {
+            // No member is known to have every removal, and some may be gone for good.
+            node.sync(None, SYNC_TIMEOUT).await?;
+            return Ok(());
+        }
+
+        let is_current = match status.leader {
+            Some(leader) if leader == node.id() => true,
+            Some(leader) => {
+                node.sync(Some(leader), SYNC_TIMEOUT).await?.iter().any(|it| it.in_sync)
+            }
+            None => false,
+        };
+        if is_current {
+            return Ok(());
+        }
+        Err(Failure::unreachable(
+            "it cannot reach its cluster's leader, so it may have missed a removal. If a majority is lost for \
+             good, run `quorate cluster recover` on it",
+        ))
     }
 
     async fn admit(
