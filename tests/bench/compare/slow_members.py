@@ -69,8 +69,8 @@ def start_quorate(binary: str, home: Path, proxy: Proxy, cleanup: ExitStack) -> 
     nodes, members = [], []
     for number in range(3):
         peer_port, client_port = free_port(), free_port()
-        flags = ("--advertise", f"127.0.0.1:{proxy.forward(peer_port)}", "--etcd", f"127.0.0.1:{client_port}")
-        flags += ("--etcd-auth", "none")
+        flags = ["--advertise", f"127.0.0.1:{proxy.forward(peer_port)}", "--etcd", f"127.0.0.1:{client_port}"]
+        flags += ["--etcd-auth", "none"]
         node = Node(binary, home / f"n{number}", *flags, listen=f"127.0.0.1:{peer_port}", http="off")
         nodes.append(cleanup.enter_context(node.start()))
         members.append(Member(node, node.start, client_port))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from quorate_harness import TIMEOUT_S, run, until
 from volume_case import MB, Case
-from volume_site import NAME, machines
+from volume_site import NAME
 
 SLEEP = ["sleep", "infinity"]
 
