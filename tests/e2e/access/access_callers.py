@@ -21,8 +21,8 @@ from typing import NamedTuple
 from access_machines import IMAGE, StackSite, ip_of, lan, load_image, read_options
 from access_policy import KEY, TABLE, consul_requests, etcd_requests, http_requests, is_admitted
 from access_site import Guarded, Request, b64
-from machines import LIBC
 from quorate_harness import TIMEOUT_S, until
+from quorate_harness.namespaces import enter_namespace
 
 PORTS = {"http": 4480, "etcd": 2379, "consul": 8500, "dns": 8600}
 # The value of another application's keys, and of one of its variables.
@@ -99,7 +99,7 @@ def become(process: Path) -> dict[str, str]:
     # Nothing can be imported among a container's files.
     "".encode("idna")
     for namespace in [os.open(process / "ns" / kind, os.O_RDONLY) for kind in ("net", "mnt")]:
-        assert LIBC.setns(namespace, 0) == 0, f"cannot enter the namespaces of {process}"
+        enter_namespace(namespace)
 
     os.setgroups([*map(int, status["Groups"].split())])
     os.setgid(int(status["Gid"].split()[0]))

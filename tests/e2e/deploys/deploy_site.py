@@ -5,19 +5,15 @@ A machine has its own processes, `/run` and `/srv`, so a kill also ends its cont
 
 import json
 import subprocess
-import sys
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import ROOT, Failure, run
+from quorate_harness import Failure, run
+from quorate_harness.cluster import NAME, PORT, Cluster
+from quorate_harness.machines import CLIENT, Lan, ip_of, lan, prepare
 from quorate_harness.process import attempt
-
-sys.path.append(str(ROOT / "tests/bench/compare/applications"))
-
-from cluster import NAME, PORT, Cluster
-from machines import CLIENT, Lan, ip_of, lan, prepare
 
 __all__ = ["NAME", "PORT", "lan", "prepare"]
 
@@ -83,17 +79,9 @@ class Site(Cluster):
         return [*isolated, "bash", "-c", boot, "boot", own, *super().command(machine)]
 
     def kill(self, machine: int) -> None:
-        self.lan.kill(machine)
-        self._nodes[machine].wait()
+        super().kill(machine)
         if self._engine:
-            self._reset_network(machine)
-
-    def _reset_network(self, machine: int) -> None:
-        """Removes the engine's rules and bridges, as a reboot would. They lead to containers that are gone."""
-        with self.lan.inside(machine):
-            run("iptables-restore", input="*nat\nCOMMIT\n*filter\nCOMMIT\n")
-            for bridge in json.loads(run("ip", "-json", "link", "show", "type", "bridge")):
-                run("ip", "link", "delete", bridge["ifname"])
+            self.lan.reset_network(machine)
 
     def load_image(self, machine: int, archive: Path) -> None:
         """Gives one machine an image, as if it had been built there."""

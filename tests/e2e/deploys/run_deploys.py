@@ -2,7 +2,7 @@
 
 The command succeeds exactly for the good versions, the last good one serves when it has returned, a site without data
 fails no request, and one with a database loses no acknowledged write. The logs are left in
-`target/compare-applications/logs/deploys-*`.
+`target/machines/logs/deploys-*`.
 """
 
 import argparse

@@ -12,17 +12,17 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from quorate_harness import ROOT, CommandError, Failure, require, run, until
+from quorate_harness.namespaces import hidden, isolate_mounts
 
 sys.path += [str(ROOT / "tests" / it) for it in ("bench/compare/applications", "e2e/web", "interop/deployment")]
 
 from booted import MASKED, UNITS, enter_command
 from installed import BOOT
-from machines import CLIENT, LIBC, Lan, ip_of, lan, prepare
+from quorate_harness.machines import CLIENT, Lan, ip_of, lan, prepare
 from web_site import Acme
 
 __all__ = ["CLIENT", "UNITS", "ip_of", "isolate", "lan"]
 
-CLONE_NEWNS = 0x00020000
 COMMAND_TIMEOUT_S = 600
 POWER_ON = 'echo 0 >"$2/cgroup.procs"; exec unshare --pid --fork --kill-child --uts --ipc --cgroup sh -c "$3" sh "$1"'
 FIRST_UNIT = """[Unit]
@@ -40,9 +40,7 @@ EMPTIED = (f"{UNITS}/multi-user.target.wants", f"{UNITS}/sockets.target.wants", 
 def isolate() -> None:
     """Gives this process its own mounts, so that no server's disk outlasts it. Call it before any thread starts."""
     prepare()
-    if LIBC.unshare(CLONE_NEWNS) != 0:
-        raise Failure("no mount namespace")
-    run("mount", "--make-rprivate", "/")
+    isolate_mounts()
 
 
 class Servers:
@@ -72,8 +70,7 @@ class Servers:
         script = f'#!/bin/sh\necho >>{self.laptop}/logins\nexec /usr/bin/ssh -F {self.laptop}/ssh_config "$@"\n'
         (self.laptop / "bin/ssh").write_text(script)
         (self.laptop / "bin/ssh").chmod(0o755)
-        run("mount", "-t", "tmpfs", "none", "/run")
-        self._cleanup.callback(run, "umount", "--lazy", "/run")
+        self._cleanup.enter_context(hidden("/run"))
         path = f"{self.laptop}/bin:{os.environ['PATH']}"
         return {"PATH": path, "HOME": str(self.laptop), "XDG_RUNTIME_DIR": "/run", "USER": "grace"}
 
@@ -139,18 +136,13 @@ class Servers:
     def power_off(self, machine: int) -> None:
         self.lan.kill(machine)
         self._boots[machine].wait()
-        self._reset_network(machine)
+        self.lan.reset_network(machine)
 
     def reboot(self, machine: int) -> None:
         self.on(machine, "systemctl poweroff")
         self._boots[machine].wait(COMMAND_TIMEOUT_S)
         self.power_off(machine)
         self.boot(machine)
-
-    def _reset_network(self, machine: int) -> None:
-        with self.lan.inside(machine):
-            run("iptables-restore", input="*nat\nCOMMIT\n*filter\nCOMMIT\n")
-            run("sh", "-c", "ip -o link show type bridge | cut -d : -f 2 | xargs -rn 1 ip link delete")
 
     def on(self, machine: int, script: str) -> str:
         """Runs a script on a server as its administrator would, without SSH."""

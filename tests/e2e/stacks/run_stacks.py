@@ -3,7 +3,7 @@
 After the kills, every acknowledged write must be there, and every file to which a row refers must be intact. With
 `--measure`, a failover may take the lease, the stack's own start after a crash, and 3 s; and the stack must serve half
 the writes and 0.9 of the reads that it serves under plain Compose. The logs are left in
-`target/compare-applications/logs/stacks-*`.
+`target/machines/logs/stacks-*`.
 """
 
 import argparse

@@ -25,7 +25,7 @@ sys.path.append(str(ROOT / "tests/e2e/deploys"))
 
 from deploy_images import ARCHITECTURES
 from deploy_site import HOST, REQUEST_TIMEOUT_S, Site, lan, prepare
-from machines import Lan, ip_of
+from quorate_harness.machines import Lan, ip_of
 
 __all__ = ["HOST", "Lan", "ip_of", "lan", "prepare"]
 

@@ -22,11 +22,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from quorate_harness import Failure, retry, until
+from quorate_harness.machines import Lan
 from volume_servers import CLIENT_ERRORS, SERVERS, Address, Server
 from volume_site import NAME, PORT, Site, ip_of, isolate, machines
-
-# `volume_site` puts this module on the path.
-from machines import Lan  # isort: skip
 
 WRITERS = 3
 # What each writer must have had acknowledged before a kill.

@@ -1,6 +1,5 @@
 """Three machines whose nodes have an ingress, and one application with a volume. It needs root, `ip` and FUSE."""
 
-import ctypes
 import json
 import os
 import subprocess
@@ -12,21 +11,21 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import ROOT, TIMEOUT_S, Failure, until
+from quorate_harness import ROOT, TIMEOUT_S, Failure, run, until
+from quorate_harness.namespaces import isolate_mounts
 from quorate_harness.process import attempt
 
 sys.path.append(str(ROOT / "tests/bench/compare/applications"))
 
 from booted import boot_command, enter_command
-from cluster import NAME, PORT, Cluster
-from machines import Lan, ip_of, lan, prepare
+from quorate_harness.cluster import NAME, PORT, Cluster
+from quorate_harness.machines import Lan, ip_of, lan, prepare
 
 HOST = "shop.test"
 HTTP = f'http = {{ port = {PORT}, host = "{HOST}", https = false }}'
 FILE_SERVER = [sys.executable, str(Path(__file__).with_name("volume_program.py")), str(PORT)]
 INGRESS = ["--ingress-http", "0.0.0.0:80", "--ingress-https", "off", "--acme-directory", "https://127.0.0.1:1"]
 CONNECTION_ERRORS = (OSError, HTTPException)
-CLONE_NEWNS = 0x20000
 
 __all__ = ["NAME", "PORT", "Lan", "boot_command", "enter_command", "ip_of"]
 
@@ -35,11 +34,9 @@ __all__ = ["NAME", "PORT", "Lan", "boot_command", "enter_command", "ip_of"]
 def isolate() -> None:
     """Gives this process a mount namespace, so that no mount outlives it. Call it before any thread starts."""
     prepare()
-    if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
-        sys.exit("cannot create a mount namespace")
-    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    isolate_mounts()
     # As under systemd, but in new peer groups.
-    subprocess.run(["mount", "--make-rshared", "/"], check=True)
+    run("mount", "--make-rshared", "/")
 
 
 class Site(Cluster):
@@ -87,10 +84,6 @@ class Site(Cluster):
 
     def node_process(self, machine: int) -> int:
         return self._nodes[machine].pid
-
-    def kill(self, machine: int) -> None:
-        self.lan.kill(machine)
-        self._nodes[machine].wait()
 
     def await_takeover(self, machine: int) -> int:
         """Waits until the program is ready on another machine, and returns that."""

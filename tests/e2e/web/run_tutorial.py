@@ -3,7 +3,7 @@
     cargo xtask test tutorial [-- binary | compose]
 
 The page's blocks run unchanged, and once. The hosts have the page's addresses, in a network without a route to the
-outside. Their logs are kept in target/compare-applications/logs.
+outside. Their logs are kept in target/machines/logs.
 """
 
 import itertools
@@ -23,7 +23,7 @@ from web_site import Acme
 
 sys.path.append(str(ROOT / "tests/bench/compare/applications"))
 from booted import boot_command, enter_command
-from machines import CLIENT, Lan, lan, prepare
+from quorate_harness.machines import CLIENT, Lan, lan, prepare
 
 HOST = "notes.example.com"
 LOGIN = {"identity": "you@example.com", "password": "a long password"}

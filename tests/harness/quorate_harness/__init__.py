@@ -1,4 +1,8 @@
-"""Runs real nodes on loopback, for the Python test suites and benchmarks. `cargo xtask` puts it on PYTHONPATH."""
+"""What the Python test suites and benchmarks share. `cargo xtask` puts it on PYTHONPATH.
+
+The names here run real nodes on loopback. The modules `machines`, `cluster`, `engines`, `boot` and `servers` run them
+on simulated machines, which needs root.
+"""
 
 from .etcd import Etcd
 from .figures import record, report
@@ -6,7 +10,7 @@ from .node import DevCluster, Node, form_cluster, form_mesh
 from .owner import OwnerConnection, owner_headers
 from .paths import ROOT, TARGET
 from .ports import accepts_connections, free_address, free_port
-from .process import CommandError, Process, require, run
+from .process import CommandError, Process, must, require, run
 from .proxy import Proxy
 from .waiting import TIMEOUT_S, Failure, retry, until
 
@@ -27,6 +31,7 @@ __all__ = [
     "form_mesh",
     "free_address",
     "free_port",
+    "must",
     "owner_headers",
     "record",
     "report",

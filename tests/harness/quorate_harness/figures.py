@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from typing import TypedDict
 
 FILE_VARIABLE = "BENCHMARK_FIGURES"
@@ -26,6 +27,11 @@ def report(name: str, system: str, value: float, unit: str) -> None:
     """Prints and records a figure, for a benchmark that has no table of its own."""
     print(f"{name:60} {system:18} {rounded(value):>10} {unit}", flush=True)
     record(name, system, value, unit)
+
+
+def progress(text: str) -> None:
+    """Prints a progress message, separately from the results."""
+    print(text, file=sys.stderr, flush=True)
 
 
 def rounded(value: float) -> str:

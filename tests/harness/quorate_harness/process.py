@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
@@ -14,6 +15,7 @@ from typing import Any, Self
 from .waiting import TIMEOUT_S, Failure
 
 TAIL_LINES = 15
+STEP_TIMEOUT_S = 600
 
 # Stops whatever a script has left running.
 _at_exit = ExitStack()
@@ -45,6 +47,14 @@ def checked(done: subprocess.CompletedProcess[bytes]) -> bytes:
 def run(*command: object, **options: Any) -> str:
     """Runs a command that must succeed, and returns its output."""
     return checked(attempt(*command, **options)).decode()
+
+
+def must(*command: object, env: Mapping[str, str] | None = None, timeout_s: float = STEP_TIMEOUT_S) -> str:
+    """Like `run`, for a step that may take minutes. It adds `env` to the environment, and any error is a `Failure`."""
+    try:
+        return run(*command, env={**os.environ, **(env or {})}, timeout=timeout_s)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Failure(str(error)) from error
 
 
 def require(program: str, source: str) -> str:

@@ -9,9 +9,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from cluster import Cluster
-from machines import Lan, ip_of, run
-from quorate_harness import ROOT
+from quorate_harness import ROOT, must
+from quorate_harness.cluster import Cluster
+from quorate_harness.machines import Lan, ip_of
 
 sys.path.append(str(ROOT / "tests/interop/deployment"))
 from installed import BOOT
@@ -94,7 +94,7 @@ class Booted(Cluster):
 
     def execute(self, machine: int, *words: str | Path) -> str:
         """Runs a command on a machine, as root."""
-        return run(*enter_command(self._nodes[machine].pid), *words)
+        return must(*enter_command(self._nodes[machine].pid), *words)
 
     def stop_nodes(self) -> None:
         for machine in self.lan.machines:

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
-from cluster import PORT
-from machines import ADDRESS
 from quorate_harness import Failure, until
+from quorate_harness.cluster import PORT
+from quorate_harness.machines import ADDRESS
 
 # Seconds to wait for a write before sending the next. This is the resolution of outage measurements.
 PATIENCE = 0.05

@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from itertools import zip_longest
 from pathlib import Path
 
-from cluster import wait_at_random
-from machines import Lan, ip_of, lan, progress, run
 from measurement import (
     WORKLOAD,
     Row,
@@ -34,7 +32,10 @@ from measurement import (
     spread,
 )
 from packages import from_conda_forge
-from quorate_harness import Failure, record, until
+from quorate_harness import Failure, must, record, until
+from quorate_harness.cluster import wait_at_random
+from quorate_harness.figures import progress
+from quorate_harness.machines import Lan, ip_of, lan
 from workload import PAGE
 
 LITESTREAM = "0.5.10"
@@ -57,7 +58,7 @@ def commit(settings: Settings) -> Rows:
         machines.start(2, "echo", [*WORKLOAD, "echo"])
         until("the echo listens", machines.log(2, "echo").read_text)
         with machines.inside(1):
-            trip = statistics.median(seconds_in(run(*WORKLOAD, "ping", ip_of(2), str(COMMITS))))
+            trip = statistics.median(seconds_in(must(*WORKLOAD, "ping", ip_of(2), str(COMMITS))))
         cluster = serve_in_cluster(machines, settings.binary)
         holder = cluster.settled()
         other = cluster.other_than(holder)
@@ -216,7 +217,7 @@ def litestream(settings: Settings) -> Rows:
         for turn in range(1, settings.rounds + 1):
             replica, restored = replicate(turn), machines.home / f"restored-{turn}.db"
             commits = killed_under_load(machines, 1)
-            run(command, "restore", "-o", restored, replica)
+            must(command, "restore", "-o", restored, replica)
             with closing(sqlite3.connect(restored)) as database:
                 (surviving,) = database.execute("SELECT substr(value, 7) FROM counter").fetchone()
             losses.append(loss(commits, int(surviving)))

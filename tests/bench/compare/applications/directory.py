@@ -19,9 +19,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from client import request
-from cluster import NAME, PORT, Cluster
-from machines import ip_of, lan, prepare, run
-from quorate_harness import record, until
+from quorate_harness import must, record, until
+from quorate_harness.cluster import NAME, PORT, Cluster
+from quorate_harness.machines import ip_of, lan, prepare
 
 # Commits on each request. For `/file` it first changes one.
 PROGRAM = f"""
@@ -82,7 +82,7 @@ def main() -> int:
             (first / name).write_bytes(os.urandom(arguments.bytes))
         os.sync()
         started = time.time()
-        run("cp", "-a", first, second)
+        must("cp", "-a", first, second)
         os.sync()
         seconds = time.time() - started
         record("first copy", "cp -a and sync", seconds, "s")

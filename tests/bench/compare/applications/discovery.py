@@ -14,10 +14,10 @@ from contextlib import closing, suppress
 from functools import partial
 
 from client import request
-from cluster import HTTP, Cluster
-from machines import lan
 from measurement import Row, Rows, Settings, percentile, spread
 from quorate_harness import Failure, until
+from quorate_harness.cluster import HTTP, Cluster
+from quorate_harness.machines import lan
 
 HERE, DNS, CONSUL = "127.0.0.1", 4453, 8500
 # One instance is permanent, and the other is added and removed. Neither receives connections.

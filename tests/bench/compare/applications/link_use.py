@@ -24,10 +24,10 @@ from pathlib import Path
 from time import monotonic
 
 from client import request, writing
-from cluster import HTTP, PORT, Cluster
-from machines import SWITCH, Lan, lan, prepare, run
 from measurement import WORKLOAD, get, make_database
-from quorate_harness import Failure, report, require, until
+from quorate_harness import Failure, must, report, require, until
+from quorate_harness.cluster import HTTP, PORT, Cluster
+from quorate_harness.machines import SWITCH, Lan, lan, prepare
 
 FAR = 3
 VALUE_BYTES = 50_000
@@ -58,13 +58,13 @@ def limit(machines: Lan, bytes_per_s: int) -> None:
     bucket = f"root tbf rate {bytes_per_s}bps burst {round(bytes_per_s * BURST_S)} latency 50ms"
     for machine, device in ((SWITCH, f"v{FAR}"), (FAR, "eth0")):
         with machines.inside(machine):
-            run("tc", "qdisc", "add", "dev", device, *bucket.split())
+            must("tc", "qdisc", "add", "dev", device, *bucket.split())
 
 
 def bytes_sent(machines: Lan) -> int:
     """Reads the bucket's counter. The interface's would miss the headers of segments that are offloaded."""
     with machines.inside(SWITCH):
-        return int(json.loads(run("tc", "-s", "-j", "qdisc", "show", "dev", f"v{FAR}"))[0]["bytes"])
+        return int(json.loads(must("tc", "-s", "-j", "qdisc", "show", "dev", f"v{FAR}"))[0]["bytes"])
 
 
 @contextmanager

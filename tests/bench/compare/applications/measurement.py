@@ -12,9 +12,9 @@ from pathlib import Path
 
 import workload
 from client import request
-from cluster import Cluster, singleton
-from machines import Lan, ip_of
 from quorate_harness import Failure, record, until
+from quorate_harness.cluster import Cluster, singleton
+from quorate_harness.machines import Lan, ip_of
 
 WORKLOAD = [sys.executable, "-I", "-S", workload.__file__]
 

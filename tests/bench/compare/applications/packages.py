@@ -8,9 +8,10 @@ import shutil
 import sys
 from pathlib import Path
 
-from machines import FOLDER, progress, run
+from quorate_harness import TARGET, must
+from quorate_harness.figures import progress
 
-PACKAGES = FOLDER / "packages"
+PACKAGES = TARGET / "compare-applications/packages"
 
 
 def from_pypi(name: str, version: str) -> Path:
@@ -18,8 +19,8 @@ def from_pypi(name: str, version: str) -> Path:
     folder = PACKAGES / f"{name}-{version}"
     if not (folder / "complete").exists():
         progress(f"installing {name} {version}")
-        run(sys.executable, "-m", "venv", "--clear", folder)
-        run(folder / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check", f"{name}=={version}")
+        must(sys.executable, "-m", "venv", "--clear", folder)
+        must(folder / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check", f"{name}=={version}")
         (folder / "complete").touch()
     return folder / "bin"
 
@@ -29,7 +30,7 @@ def from_conda_forge(name: str, version: str) -> Path:
     folder = PACKAGES / f"{name}-{version}"
     if not (folder / "complete").exists():
         progress(f"installing {name} {version}")
-        run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, "-c", "conda-forge", f"{name}={version}")
+        must("micromamba", "create", "--yes", "--quiet", "--prefix", folder, "-c", "conda-forge", f"{name}={version}")
         (folder / "complete").touch()
     return folder / "bin"
 
@@ -41,7 +42,7 @@ def from_npm(name: str, version: str, overrides: dict[str, str]) -> Path:
         progress(f"installing {name} {version}")
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "package.json").write_text(json.dumps({"dependencies": {name: version}, "overrides": overrides}))
-        run("npm", "install", "--prefix", folder, timeout_s=1800)
+        must("npm", "install", "--prefix", folder, timeout_s=1800)
         (folder / "complete").touch()
     return folder / "node_modules" / ".bin"
 
@@ -55,16 +56,16 @@ def from_debian(*names: str) -> Path:
         archives = folder / "archives"
         (archives / "partial").mkdir(parents=True)
         options = ["--yes", "--download-only", "--reinstall", "--no-install-recommends"]
-        run("apt-get", "install", *options, "-o", f"Dir::Cache::archives={archives}", *names)
+        must("apt-get", "install", *options, "-o", f"Dir::Cache::archives={archives}", *names)
         for archive in archives.glob("*.deb"):
-            run("dpkg-deb", "--extract", archive, folder)
+            must("dpkg-deb", "--extract", archive, folder)
         (folder / "complete").touch()
     return folder
 
 
 def debian_version(root: Path) -> str:
     """Returns the version of the first package requested for this directory."""
-    return run("dpkg-deb", "--field", next((root / "archives").glob(f"{root.name}_*.deb")), "Version").strip()
+    return must("dpkg-deb", "--field", next((root / "archives").glob(f"{root.name}_*.deb")), "Version").strip()
 
 
 def library_path(root: Path) -> str:

@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from cluster import Cluster
-from machines import lan
 from measurement import WORKLOAD, Row, Rows, Settings, ms, percentile, spread
 from quorate_harness import until
+from quorate_harness.cluster import Cluster
+from quorate_harness.machines import lan
 
 MACHINES, PARTITIONS, TTL = 4, 256, 3
 # Timeout in seconds. A joining node gets its partitions after half a minute without changes.

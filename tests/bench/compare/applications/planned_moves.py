@@ -20,9 +20,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from cluster import NAME, PORT, Cluster
-from machines import ip_of, lan, prepare, run
-from quorate_harness import Failure, require, retry, until
+from quorate_harness import Failure, must, require, retry, until
+from quorate_harness.cluster import NAME, PORT, Cluster
+from quorate_harness.machines import ip_of, lan, prepare
 
 BUCKET = "root tbf rate 100mbit burst 128k latency 50ms"
 # A new cluster after this many moves, because the history of the files keeps every version.
@@ -125,7 +125,7 @@ def move(cluster: Cluster, binary: Path, program: Redis | Uploads) -> float:
     target = cluster.other_than(until("it is written", write, MOVE_TIMEOUT_S, tolerate=(OSError,)))
     start = time.monotonic()
     with cluster.lan.inside(target):
-        run(binary, "--data", cluster.data(target), "app", "move", NAME, cluster.ids[target], timeout_s=MOVE_TIMEOUT_S)
+        must(binary, "--data", cluster.data(target), "app", "move", NAME, cluster.ids[target], timeout_s=MOVE_TIMEOUT_S)
     took = time.monotonic() - start
     until("it has moved", lambda: cluster.settled(timeout_s=MOVE_TIMEOUT_S) == target, MOVE_TIMEOUT_S)
     found = retry(lambda: program.read(target), tolerate=(OSError,))
@@ -152,7 +152,7 @@ def main() -> None:
         with lan(f"moves-{options.program}-{os.getpid()}") as machines:
             for machine in machines.machines:
                 with machines.inside(machine):
-                    run("tc", "qdisc", "add", "dev", "eth0", *BUCKET.split())
+                    must("tc", "qdisc", "add", "dev", "eth0", *BUCKET.split())
             cluster = Cluster(machines, binary)
             lines = [f'ready = "tcp:{PORT}"', 'files = ["data"]', f'stop_within = "{options.stop_within}"']
             cluster.apply(program.command(), lines)

@@ -19,8 +19,8 @@ It prints a table in Markdown, and ends with 1 if an acknowledged write is lost,
 once, or if a file is damaged. The last column counts faults that followed a warning about commits that did not wait.
 
 Needs root, `ip`, `npm`, `micromamba`, and `apt-get` with its lists. The programs are installed into
-`target/compare-applications`, where the logs of the last run stay, too. A killed machine keeps what its system has not
-yet written, so this is no test of lost power.
+`target/compare-applications`, and the last run's logs are in `target/machines`. A killed machine keeps what its system
+has not yet written, so this is no test of lost power.
 
 For `fossil-podman` and `django-systemd` each machine boots systemd, also after a kill. They need systemd, podman
 and cgroup v2, and a checkout on the root file system, outside `/home`, `/root` and `/tmp`, which the unit hides.
@@ -39,9 +39,10 @@ from itertools import pairwise
 from pathlib import Path
 
 from client import Writer, median_and_longest, writing
-from cluster import NAME, WITH_ADDRESS, Cluster, singleton, wait_at_random
-from machines import lan, prepare, progress
 from quorate_harness import Failure, until
+from quorate_harness.cluster import NAME, WITH_ADDRESS, Cluster, singleton, wait_at_random
+from quorate_harness.figures import progress
+from quorate_harness.machines import lan, prepare
 from real_programs import Datasette, Fossil, FossilInContainer, Isso, PowerDns, Program, Soul
 from uploads import Filepond, FilepondInService, Gitea
 

@@ -15,10 +15,10 @@ from urllib.parse import urlencode
 
 from booted import Podman
 from client import request
-from cluster import PORT, Cluster
-from machines import ADDRESS, run
 from packages import debian_version, from_debian, from_npm, from_pypi, library_path
-from quorate_harness import Failure
+from quorate_harness import Failure, must
+from quorate_harness.cluster import PORT, Cluster
+from quorate_harness.machines import ADDRESS
 
 JSON = {"Content-Type": "application/json"}
 PASSWORD = "for-this-run"
@@ -183,8 +183,8 @@ class Fossil(Program):
     def prepare(self, database: Path, home: Path) -> list[str | Path]:
         variables = [f"LD_LIBRARY_PATH={library_path(self.root)}", f"FOSSIL_HOME={home}", "FOSSIL_USER=owner"]
         fossil: list[str | Path] = ["env", *variables, self.root / "usr/bin/fossil"]
-        run(*fossil, "init", "--admin-user", "owner", database)
-        run(*fossil, "user", "password", "owner", PASSWORD, "-R", database)
+        must(*fossil, "init", "--admin-user", "owner", database)
+        must(*fossil, "user", "password", "owner", PASSWORD, "-R", database)
         # What "Allow HTTP_AUTHENTICATION authentication" on its page of settings does.
         execute(database, "INSERT INTO config (name, value) VALUES ('http_authentication_ok', 1)")
         return with_database("", *fossil, "server", "--nojail", "--port", str(PORT))
@@ -218,8 +218,8 @@ class FossilInContainer(Fossil):
             (image / folder).mkdir()
         for program in (Path("/bin/sh"), self.root / "usr/bin/fossil"):
             shutil.copy(program, image / "bin")
-            for library in re.findall(r"/\S+", run("ldd", program, env={"LD_LIBRARY_PATH": library_path(self.root)})):
-                run("install", "-D", library, f"{image}{library.removeprefix(str(self.root))}")
+            for library in re.findall(r"/\S+", must("ldd", program, env={"LD_LIBRARY_PATH": library_path(self.root)})):
+                must("install", "-D", library, f"{image}{library.removeprefix(str(self.root))}")
         return with_database("", "fossil", "server", "--nojail", "--port", str(PORT))
 
 

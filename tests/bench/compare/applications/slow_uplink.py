@@ -10,10 +10,10 @@ lease's renewals. Needs root, `ip` and `tc`.
 import argparse
 from pathlib import Path
 
-from cluster import NAME, Cluster, singleton
-from machines import lan, prepare, run
 from measurement import WORKLOAD, get, make_database
-from quorate_harness import Failure, require, until
+from quorate_harness import Failure, must, require, until
+from quorate_harness.cluster import NAME, Cluster, singleton
+from quorate_harness.machines import lan, prepare
 
 # Another machine is the cluster's leader, so renewals cross the link.
 PRIMARY = 3
@@ -30,7 +30,7 @@ def commit_over_slow_link(binary: Path, name: str) -> None:
         cluster.run(1, "app", "move", NAME, cluster.ids[PRIMARY])
         until("the program has moved", lambda: cluster.settled() == PRIMARY)
         with machines.inside(PRIMARY):
-            run("tc", "qdisc", "add", "dev", "eth0", *BUCKET.split())
+            must("tc", "qdisc", "add", "dev", "eth0", *BUCKET.split())
         # Rewrites every row.
         get(PRIMARY, f"/scatter/{MEGABYTES * 1000}", timeout_s=120)
         if cluster.settled(timeout_s=120) != PRIMARY:

@@ -10,8 +10,6 @@ from collections.abc import Callable
 from itertools import pairwise
 
 from client import Writer, request, writing
-from cluster import NAME, WITH_ADDRESS, Cluster, wait_at_random
-from machines import ADDRESS, Lan, ip_of, lan, progress
 from measurement import (
     Row,
     Rows,
@@ -25,6 +23,9 @@ from measurement import (
     spread,
 )
 from quorate_harness import Failure, record
+from quorate_harness.cluster import NAME, WITH_ADDRESS, Cluster, wait_at_random
+from quorate_harness.figures import progress
+from quorate_harness.machines import ADDRESS, Lan, ip_of, lan
 
 KEEPALIVED = """\
 vrrp_instance shop {{

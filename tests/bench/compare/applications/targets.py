@@ -18,8 +18,8 @@ It prints a table in Markdown. It ends with 1 if something could not be measured
 The p99 of fewer than a hundred times is the longest of them. Take a `dist` build and a quiet machine.
 
 Machines are network namespaces on a bridge, so it needs root and `ip`. They share the cores and one disk, of which
-`rejoin` takes about ten times the database. Litestream is installed into `target/compare-applications`, where the logs
-of the last run stay, too. keepalived is the system's, and is left out if there is none.
+`rejoin` takes about ten times the database. Litestream is installed into `target/compare-applications`. The last run's
+logs are in `target/machines`. keepalived is the system's, and is left out if there is none.
 """
 
 import argparse
@@ -31,10 +31,11 @@ from pathlib import Path
 
 from copies import commit, lag, litestream, rejoin
 from discovery import services
-from machines import prepare, progress
 from measurement import Rows, Settings
 from partitions import ring
 from quorate_harness import Failure
+from quorate_harness.figures import progress
+from quorate_harness.machines import prepare
 from takeovers import death, keepalived, planned_move, resume
 
 MEASUREMENTS: dict[str, Callable[[Settings], Rows]] = {

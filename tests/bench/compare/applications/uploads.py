@@ -10,10 +10,10 @@ from urllib.parse import urlencode
 
 from booted import DATA, Packaged
 from client import request
-from cluster import NAME, PORT
-from machines import ADDRESS, run
 from packages import from_conda_forge, from_pypi
-from quorate_harness import Failure
+from quorate_harness import Failure, must
+from quorate_harness.cluster import NAME, PORT
+from quorate_harness.machines import ADDRESS
 from real_programs import JSON, PASSWORD, READING, Program
 
 
@@ -62,7 +62,7 @@ class Filepond(Uploads):
         self.commands = from_pypi("django-drf-filepond", self.VERSION)
 
     def prepare(self, database: Path, home: Path) -> list[str | Path]:
-        run(self.commands / "django-admin", "startproject", "shop", home)
+        must(self.commands / "django-admin", "startproject", "shop", home)
         with (home / "shop/settings.py").open("a") as settings:
             settings.write(
                 "import os\nALLOWED_HOSTS = ['*']\nINSTALLED_APPS += ['django_drf_filepond']\n"
@@ -73,7 +73,7 @@ class Filepond(Uploads):
             )
         manage: list[str | Path] = [self.commands / "python", home / "manage.py"]
         paths = {"QUORATE_DATABASE_MAIN": str(database), "QUORATE_FILES_1": str(database.with_name("data"))}
-        run(*manage, "migrate", env=paths)
+        must(*manage, "migrate", env=paths)
         return [*manage, "runserver", "--noreload", f"0.0.0.0:{PORT}"]
 
     def write(self, mark: str) -> str:
@@ -139,7 +139,7 @@ class Gitea(Uploads):
 
     def git(self, *words: str) -> str:
         options = ["-c", "user.name=owner", "-c", "user.email=owner@shop.test", "-c", "http.proxy="]
-        return run("git", "-C", self.home, *options, *words, timeout_s=READING).strip()
+        return must("git", "-C", self.home, *options, *words, timeout_s=READING).strip()
 
     def write(self, mark: str) -> str:
         if mark.endswith("0end"):

@@ -1,6 +1,6 @@
 """A Quorate cluster with one node on each machine of a `Lan`, operated through the CLI.
 
-Imported by `programs.py` and `targets.py`. Each cluster runs one application, `NAME`.
+Each cluster runs one application, `NAME`.
 """
 
 import json
@@ -12,8 +12,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from machines import ADDRESS, Lan, ip_of, run
-from quorate_harness import Failure, owner_headers, until
+from .machines import ADDRESS, Lan, ip_of
+from .owner import owner_headers
+from .process import must
+from .waiting import Failure, until
 
 NAME = "shop"
 # The program's port and the node's HTTP port.
@@ -81,9 +83,14 @@ class Cluster:
 
         until(f"the node of machine {machine} runs", answers, timeout_s=120)
 
+    def kill(self, machine: int) -> None:
+        """Kills all processes of a machine."""
+        self.lan.kill(machine)
+        self._nodes[machine].wait()
+
     def run(self, machine: int, *words: str | Path) -> str:
         with self.lan.inside(machine):
-            return run(self._binary, "--data", self.data(machine), *words, timeout_s=120)
+            return must(self._binary, "--data", self.data(machine), *words, timeout_s=120)
 
     def _status(self, machine: int, *options: str) -> str:
         """Returns the output of `app status`, ignoring the exit code."""

@@ -1,10 +1,9 @@
 """Simulated machines on a switch, and their faults. Each machine is a network namespace, which requires root.
 
-Imported by `programs.py` and `targets.py`. The namespaces are anonymous and isolated, and exist while this process
-holds them or another process runs in them. All machines share one disk and one clock.
+The namespaces are anonymous, and have no route to the outside. All machines share one disk and one clock.
 """
 
-import ctypes
+import json
 import os
 import shutil
 import signal
@@ -12,48 +11,24 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 
-from quorate_harness import TARGET, Failure, until
+from .cgroups import new_cgroup, remove_cgroup
+from .namespaces import in_network, new_network
+from .paths import TARGET
+from .process import must, run
+from .waiting import Failure, until
 
 # Avoid the system's temporary directory, which may be in memory, where fsync is free.
-FOLDER = TARGET / "compare-applications"
+FOLDER = TARGET / "machines"
 # The virtual IP.
 ADDRESS = "10.77.0.100"
 SWITCH, CLIENT = 0, 254
 NOBODY = "02:00:00:00:00:00"
-CLONE_NEWNET = 0x40000000
-OWN_NETWORK = "/proc/thread-self/ns/net"
 ENDINGS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-LIBC = ctypes.CDLL(None, use_errno=True)
-
-
-def run(*words: str | Path, env: Mapping[str, str] | None = None, timeout_s: float = 600) -> str:
-    """Runs a command to its end, in the network of this thread, and returns what it has printed."""
-    command = " ".join(map(str, words))
-    try:
-        done = subprocess.run(
-            words,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            env={**os.environ, **(env or {})},
-            timeout=timeout_s,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise Failure(f"`{command}`: {error}") from error
-    if done.returncode != 0:
-        raise Failure(f"`{command}` ended with {done.returncode}: {done.stdout}{done.stderr}")
-    return done.stdout
-
-
-def progress(text: str) -> None:
-    """Prints a progress message, separately from the results."""
-    print(text, file=sys.stderr, flush=True)
 
 
 def prepare() -> None:
@@ -69,22 +44,6 @@ def ip_of(machine: int) -> str:
     return f"10.77.0.{machine}"
 
 
-def _succeeded(result: int) -> None:
-    if result != 0:
-        raise Failure(f"no network namespace: {os.strerror(ctypes.get_errno())}")
-
-
-@contextmanager
-def _returning() -> Iterator[None]:
-    """Restores this thread's network namespace on exit."""
-    before = os.open(OWN_NETWORK, os.O_RDONLY)
-    try:
-        yield
-    finally:
-        _succeeded(LIBC.setns(before, CLONE_NEWNET))
-        os.close(before)
-
-
 class Lan:
     """Machines 1, 2, … and `CLIENT`, each with a cable to `SWITCH`. `lan` makes one."""
 
@@ -94,33 +53,30 @@ class Lan:
         self._networks: dict[int, int] = {}
         self._children: list[subprocess.Popen[bytes]] = []
         self._monitors: set[int] = set()
-        self._cgroups: list[str] = []
+        self._cgroups: list[Path] = []
 
     def build(self) -> None:
         for machine in (SWITCH, CLIENT, *self.machines):
-            with _returning():
-                _succeeded(LIBC.unshare(CLONE_NEWNET))
-                self._networks[machine] = os.open(OWN_NETWORK, os.O_RDONLY)
+            self._networks[machine] = new_network()
+
         self.ip(SWITCH, "link add br0 type bridge", "link set br0 up")
         for machine in (CLIENT, *self.machines):
             network = f"/proc/{os.getpid()}/fd/{self._networks[machine]}"
             self.ip(SWITCH, f"link add v{machine} type veth peer name eth0 netns {network}")
             self.ip(SWITCH, f"link set v{machine} master br0 up")
             self.ip(machine, f"address add {ip_of(machine)}/24 dev eth0", "link set lo up", "link set eth0 up")
+
         for machine in self.machines:
             self._monitors.add(self.start(machine, "addresses", ["ip", "-ts", "monitor", "address"]).pid)
 
-    @contextmanager
-    def inside(self, machine: int) -> Iterator[None]:
+    def inside(self, machine: int) -> AbstractContextManager[None]:
         """Enters a machine's network namespace for the sockets, threads and processes that this thread creates."""
-        with _returning():
-            _succeeded(LIBC.setns(self._networks[machine], CLONE_NEWNET))
-            yield
+        return in_network(self._networks[machine])
 
     def ip(self, machine: int, *commands: str) -> None:
         with self.inside(machine):
             for command in commands:
-                run("ip", *command.split())
+                must("ip", *command.split())
 
     def log(self, machine: int, name: str) -> Path:
         return self.home / f"{name}-{machine}.log"
@@ -132,11 +88,9 @@ class Lan:
             self._children.append(child)
         return child
 
-    def new_cgroup(self) -> str:
-        """Returns the path of an empty cgroup, which `close` removes."""
-        root = run("findmnt", "--types", "cgroup2", "--first-only", "--noheadings", "--output", "TARGET").strip()
-        self._cgroups.append(tempfile.mkdtemp(prefix="quorate-machine-", dir=root))
-        os.chmod(self._cgroups[-1], 0o755)
+    def new_cgroup(self) -> Path:
+        """Returns an empty cgroup, which `close` removes."""
+        self._cgroups.append(new_cgroup())
         return self._cgroups[-1]
 
     def processes(self, machine: int) -> set[int]:
@@ -171,6 +125,13 @@ class Lan:
         self.pause(machine)
         self._signal(machine, signal.SIGKILL)
         until(f"the processes of machine {machine} end", lambda: not self.processes(machine), interval_s=0.005)
+
+    def reset_network(self, machine: int) -> None:
+        """Removes a container engine's rules and bridges, as a reboot would. They lead to containers that are gone."""
+        with self.inside(machine):
+            run("iptables-restore", input="*nat\nCOMMIT\n*filter\nCOMMIT\n")
+            for bridge in json.loads(run("ip", "-json", "link", "show", "type", "bridge")):
+                run("ip", "link", "delete", bridge["ifname"])
 
     def pull_cable(self, machine: int) -> None:
         """Disconnects a machine at the switch. Its link stays up, so it is not notified."""
@@ -235,10 +196,8 @@ class Lan:
             child.wait(10)
         for network in self._networks.values():
             os.close(network)
-        events = [Path(cgroup, "cgroup.events") for cgroup in self._cgroups]
-        until("the cgroups are empty", lambda: all("populated 0" in file.read_text() for file in events))
         for cgroup in self._cgroups:
-            run("find", cgroup, "-type", "d", "-delete")
+            remove_cgroup(cgroup)
 
 
 @contextmanager
