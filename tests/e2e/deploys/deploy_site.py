@@ -4,15 +4,17 @@ A machine has its own processes, `/run` and `/srv`, so a kill also ends its cont
 """
 
 import json
+import shlex
 import subprocess
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import Failure, run
 from quorate_harness.cluster import NAME, PORT, Cluster
+from quorate_harness.engines import SHARED_STATE, Engine
 from quorate_harness.machines import CLIENT, Lan, ip_of, lan, prepare
+from quorate_harness.namespaces import sandbox
 from quorate_harness.process import attempt
 
 __all__ = ["NAME", "PORT", "lan", "prepare"]
@@ -23,34 +25,6 @@ INGRESS = ["--ingress-http", "0.0.0.0:80", "--ingress-https", "off", "--ingress-
 NO_AUTHORITY = ["--acme-directory", "https://127.0.0.1:1"]
 # Longer than the ingress holds a request.
 REQUEST_TIMEOUT_S = 45
-# The first argument is the machine's directory, and the others are the node's command.
-BOOT = """set -e
-own=$1
-shift
-for directory in /run /dev/shm /etc/docker /var/lib/cni /var/lib/containers; do
-    [ ! -d $directory ] || mount -t tmpfs none $directory
-done
-mount --bind "$own/srv" /srv
-rm -f "$own/socket"
-export DOCKER_HOST="unix://$own/socket" CONTAINERS_CONF="$own/containers.conf"
-{engine}
-"$@" &
-wait $!
-"""
-AWAIT_ENGINE = """ >>"$own.log" 2>&1 &
-until curl --silent --fail --output /dev/null --unix-socket "$own/socket" http://engine/_ping; do sleep 0.2; done"""
-ENGINES = {
-    "docker": 'dockerd --data-root "$own/images" --host "$DOCKER_HOST"',
-    "podman": 'podman --root "$own/images" --network-config-dir "$own/networks" system service --time=0 "$DOCKER_HOST"',
-}
-# crun refuses a machine with both versions of cgroups.
-PODMAN_SETTINGS = """[containers]
-default_ulimits = []
-[engine]
-cgroup_manager = "cgroupfs"
-events_logger = "file"
-runtime = "runc"
-"""
 
 
 def request(machine: int, method: str, path: str, body: str | None = None) -> tuple[int, str]:
@@ -64,32 +38,31 @@ def request(machine: int, method: str, path: str, body: str | None = None) -> tu
 
 class Site(Cluster):
     def __init__(self, machines: Lan, binary: Path, engine: str | None) -> None:
-        self._engine = engine
+        self.engines = {
+            machine: Engine(engine, machines.home / f"engine-{machine}", has_bridge=True)
+            for machine in machines.machines
+            if engine
+        }
         super().__init__(machines, binary, INGRESS + NO_AUTHORITY)
 
-    def _directory(self, machine: int) -> Path:
-        return self.lan.home / f"engine-{machine}"
+    def srv_of(self, machine: int) -> Path:
+        """Returns what the machine has at /srv."""
+        return self.lan.home / f"srv-{machine}"
 
     def command(self, machine: int) -> list[str | Path]:
-        own = self._directory(machine)
-        (own / "srv" / NAME).mkdir(parents=True, exist_ok=True)
-        (own / "containers.conf").write_text(PODMAN_SETTINGS)
-        boot = BOOT.format(engine=ENGINES[self._engine] + AWAIT_ENGINE if self._engine else "")
-        isolated = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        return [*isolated, "bash", "-c", boot, "boot", own, *super().command(machine)]
+        (self.srv_of(machine) / NAME).mkdir(parents=True, exist_ok=True)
+        setup = [shlex.join(["mount", "--bind", str(self.srv_of(machine)), "/srv"])]
+        setup += self.engines[machine].start_script() if self.engines else ["unset DOCKER_HOST"]
+        return [*sandbox(hide=SHARED_STATE, setup=setup), *super().command(machine)]
 
     def kill(self, machine: int) -> None:
         super().kill(machine)
-        if self._engine:
+        if self.engines:
             self.lan.reset_network(machine)
 
     def load_image(self, machine: int, archive: Path) -> None:
         """Gives one machine an image, as if it had been built there."""
-        curl = ["curl", "--silent", "--show-error", "--unix-socket", self._directory(machine) / "socket"]
-        upload = ["--request", "POST", "--header", "Content-Type: application/x-tar", "--upload-file", archive]
-        answer = run(*curl, *upload, "http://engine/images/load?quiet=1")
-        if "Loaded image" not in answer:
-            raise Failure(f"the engine of machine {machine} has not loaded the image: {answer}")
+        self.engines[machine].load(archive)
 
     def begin_deploy(self, machine: int, file: Path, name: str) -> subprocess.Popen[bytes]:
         """Starts `quorate deploy`. Its output goes to the log `name`."""

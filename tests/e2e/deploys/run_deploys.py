@@ -19,8 +19,9 @@ from pathlib import Path
 
 from deploy_load import Exchange, Load
 from deploy_projects import FAULTS, PROJECTS, Project
-from deploy_site import ENGINES, Site, lan, prepare, request
+from deploy_site import Site, lan, prepare, request
 from quorate_harness import Failure, report, until
+from quorate_harness.engines import KINDS
 
 TRIAL_S = 10
 DEPLOY_TIMEOUT_S = 240
@@ -183,7 +184,7 @@ def run_campaign(options: argparse.Namespace, app: str, form: str, data: str) ->
     """Returns the problems of one combination."""
     name = "-".join(filter(None, [app, form, data, options.kill]))
     print(name, flush=True)
-    engine = form if form in ENGINES else None
+    engine = form if form in KINDS else None
     has_database = data == "sqlite"
     with lan(f"deploys-{name}") as machines:
         project = PROJECTS[app](machines.home, engine is not None, has_database)
@@ -209,7 +210,7 @@ def run_campaign(options: argparse.Namespace, app: str, form: str, data: str) ->
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
-    dimensions = {"--apps": list(PROJECTS), "--forms": ["artifact", *ENGINES], "--data": ["stateless", "sqlite"]}
+    dimensions = {"--apps": list(PROJECTS), "--forms": ["artifact", *KINDS], "--data": ["stateless", "sqlite"]}
     for option, choices in dimensions.items():
         parser.add_argument(option, nargs="+", choices=choices, default=choices, help="default: all")
     parser.add_argument("--good", type=int, default=20, help="good deploys of each combination, after the first")

@@ -8,7 +8,6 @@ import io
 import json
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tarfile
@@ -20,12 +19,12 @@ from pathlib import Path
 from typing import Any
 
 from quorate_harness import ROOT, Failure, run, until
+from quorate_harness.machines import Lan, ip_of
 
 sys.path.append(str(ROOT / "tests/e2e/deploys"))
 
 from deploy_images import ARCHITECTURES
 from deploy_site import HOST, REQUEST_TIMEOUT_S, Site, lan, prepare
-from quorate_harness.machines import Lan, ip_of
 
 __all__ = ["HOST", "Lan", "ip_of", "lan", "prepare"]
 
@@ -95,19 +94,10 @@ class StackSite(Site):
         self._closed.set()
 
     def socket_of(self, machine: int) -> Path:
-        return self._directory(machine) / "socket"
-
-    def srv_of(self, machine: int) -> Path:
-        """Returns what the machine has at /srv."""
-        return self._directory(machine) / "srv"
+        return self.engines[machine].socket
 
     def ask_engine(self, machine: int, method: str, path: str) -> Any:
-        with closing(HTTPConnection("engine")) as connection:
-            connection.sock = socket.socket(socket.AF_UNIX)
-            connection.sock.settimeout(30)
-            connection.sock.connect(str(self.socket_of(machine)))
-            connection.request(method, path)
-            return json.loads(connection.getresponse().read() or "null")
+        return self.engines[machine].ask(method, path)
 
     def _run_health_checks(self) -> None:
         """Stands in for the timers that Podman asks systemd for."""
@@ -136,7 +126,7 @@ class StackSite(Site):
     def _attempt(
         self, machine: int, words: Sequence[str | Path], cwd: Path | None, text: str = ""
     ) -> subprocess.CompletedProcess[str]:
-        env = {**os.environ, "DOCKER_HOST": f"unix://{self.socket_of(machine)}"}
+        env = {**os.environ, "DOCKER_HOST": self.engines[machine].url}
         with self.lan.inside(machine):
             return subprocess.run(
                 words,
