@@ -1,26 +1,16 @@
 """Volumes in containers on real engines, and in units of a real systemd."""
 
-import json
 import re
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 from quorate_harness import ROOT, run, until
-from quorate_harness.process import attempt
+from quorate_harness.boot import UNITS, boot_command
+from quorate_harness.engines import Engine
+from quorate_harness.namespaces import enter_command, hidden
 from volume_case import BINARY, Case
-from volume_site import (
-    CONNECTION_ERRORS,
-    FILE_SERVER,
-    HTTP,
-    INGRESS,
-    NAME,
-    PORT,
-    Lan,
-    Site,
-    boot_command,
-    enter_command,
-)
+from volume_site import CONNECTION_ERRORS, FILE_SERVER, HTTP, INGRESS, NAME, PORT, Lan, Site
 
 # Appends the body of a request to a file, without an fsync, and answers with the file's owner and contents.
 SCRIPT = """#!/bin/sh
@@ -30,57 +20,25 @@ printf 'Content-Type: text/plain\\r\\n\\r\\n'
 echo "$PWD $(stat -c %u:%g .) $(cat log)"
 """
 SERVER = ["sh", "-c", f"echo started; trap exit TERM; httpd -f -p {PORT} -h /www & wait"]
-PODMAN_SETTINGS = """[engine]
-runtime = "runc"
-cgroup_manager = "cgroupfs"
-events_logger = "file"
-lock_type = "file"
-[containers]
-default_ulimits = []
-"""
 
 
 class EngineSite(Site):
     """Each machine has an engine of its own, and the application is a container of the image `shop:1`."""
 
     def __init__(self, lan: Lan, engine: str) -> None:
-        self.engine = engine
+        self.engines = {machine: Engine(engine, lan.home / f"engine-{machine}") for machine in lan.machines}
         super().__init__(lan, BINARY)
 
-    def directory(self, machine: int) -> Path:
-        return self.lan.home / f"e{machine}"
-
-    def socket(self, machine: int) -> str:
-        return f"unix://{self.directory(machine)}/socket"
-
     def client(self, machine: int) -> list[str]:
-        own = self.directory(machine)
-        if self.engine == "docker":
-            return ["docker", "--host", self.socket(machine)]
-        places = [f"--root={own}/data", f"--runroot=/run/e{machine}", f"--tmpdir=/run/e{machine}/tmp"]
-        return ["env", f"CONTAINERS_CONF={own}/settings", "podman", *places, f"--network-config-dir={own}/networks"]
-
-    def start_engine(self, machine: int) -> None:
-        own = self.directory(machine)
-        own.mkdir(exist_ok=True)
-        if self.engine == "docker":
-            (own / "settings").write_text(json.dumps({"bridge": "none", "iptables": False}))
-            (own / "pid").unlink(missing_ok=True)
-            places = [f"--data-root={own}/data", f"--exec-root=/run/e{machine}", f"--pidfile={own}/pid"]
-            server = ["dockerd", f"--config-file={own}/settings", f"--host={self.socket(machine)}", *places]
-        else:
-            (own / "settings").write_text(PODMAN_SETTINGS)
-            server = [*self.client(machine), "system", "service", "--time=0", self.socket(machine)]
-        self.lan.start(machine, "engine", server)
-        ping = ["curl", "--fail", "--unix-socket", own / "socket", "http://engine/_ping"]
-        until("the engine answers", lambda: attempt(*ping).returncode == 0, interval_s=0.3)
+        return self.engines[machine].client
 
     def start(self, machine: int) -> None:
-        self.start_engine(machine)
+        with self.lan.inside(machine):
+            self.engines[machine].start()
         super().start(machine)
 
     def command(self, machine: int) -> list[str | Path]:
-        return ["env", f"DOCKER_HOST={self.socket(machine)}", *super().command(machine)]
+        return ["env", f"DOCKER_HOST={self.engines[machine].url}", *super().command(machine)]
 
     def workload(self, words: str) -> str:
         return f'image = "shop:1"\nargs = {words}'
@@ -96,8 +54,7 @@ class Docker(Case):
             self.skipTest(f"needs {', '.join(missing)}")
         # Engines keep their state there.
         for directory in ("/run", "/dev/shm"):
-            run("mount", "-t", "tmpfs", "none", directory)
-            self.addCleanup(run, "umount", "--lazy", directory)
+            self.enterContext(hidden(directory))
         return EngineSite(self.lan, self.ENGINE)
 
     def build_image(self, *changes: str) -> None:
@@ -156,7 +113,6 @@ class Podman(Docker):
     PROGRAMS = ("podman",)
 
 
-UNITS = "etc/systemd/system"
 # A booted machine starts with neither these devices nor a writable /sys.
 DEVICES = """#!/bin/sh -e
 mount -o remount,rw /sys
@@ -166,7 +122,7 @@ for number in $(seq 0 63); do [ -e /dev/loop$number ] || mknod /dev/loop$number 
 """
 SHOP_UNIT = f"""[Service]
 User=nobody
-ExecStart=/usr/bin/python3 {" ".join(FILE_SERVER[1:])}
+ExecStart=/usr/bin/python3 /test/program.py {PORT}
 PrivateTmp=yes
 ProtectSystem=full
 """
@@ -188,6 +144,8 @@ class BootedSite(Site):
             f"{UNITS}/quorate.service.d/devices.conf": "[Service]\nExecStartPre=sh -e /test/devices\n",
             f"{UNITS}/shop.service": SHOP_UNIT,
             "test/devices": DEVICES,
+            # `PrivateTmp` would hide a checkout in /var/tmp.
+            "test/program.py": Path(FILE_SERVER[1]).read_text(),
             "etc/quorate/quorate.toml": "",
             "etc/quorate/quorate.env": f"QUORATE_ARGS={arguments}\n",
         }

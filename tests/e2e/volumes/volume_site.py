@@ -11,15 +11,11 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import ROOT, TIMEOUT_S, Failure, run, until
-from quorate_harness.namespaces import isolate_mounts
-from quorate_harness.process import attempt
-
-sys.path.append(str(ROOT / "tests/bench/compare/applications"))
-
-from booted import boot_command, enter_command
+from quorate_harness import TIMEOUT_S, Failure, run, until
 from quorate_harness.cluster import NAME, PORT, Cluster
 from quorate_harness.machines import Lan, ip_of, lan, prepare
+from quorate_harness.namespaces import isolate_mounts
+from quorate_harness.process import attempt
 
 HOST = "shop.test"
 HTTP = f'http = {{ port = {PORT}, host = "{HOST}", https = false }}'
@@ -27,7 +23,7 @@ FILE_SERVER = [sys.executable, str(Path(__file__).with_name("volume_program.py")
 INGRESS = ["--ingress-http", "0.0.0.0:80", "--ingress-https", "off", "--acme-directory", "https://127.0.0.1:1"]
 CONNECTION_ERRORS = (OSError, HTTPException)
 
-__all__ = ["NAME", "PORT", "Lan", "boot_command", "enter_command", "ip_of"]
+__all__ = ["NAME", "PORT", "Lan", "ip_of"]
 
 
 @cache
