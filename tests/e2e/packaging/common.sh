@@ -54,22 +54,11 @@ connect() {
 
 # boot N: starts systemd on this machine's files, with changes kept in memory.
 boot() {
-    local machine=$work/h$1 script unit
+    local machine=$work/h$1
     connect "$1"
-    mkdir "$machine" "$groups/h$1"
-    mount -t tmpfs none "$machine"
-    mkdir -p "$machine"/{work,root,upper/test,upper/etc/systemd/system}
+    mkdir -p "$machine/upper/test" "$groups/h$1"
     printf '[Unit]\nWants=dbus.socket\n[Service]\nExecStart=sleep infinity\n' >"$machine/upper/test/quorate-test.service"
-    # An empty file masks a unit. These would change the shared kernel, or start maintenance jobs.
-    for unit in systemd-{sysctl,binfmt,modules-load}.service timers.target; do
-        touch "$machine/upper/etc/systemd/system/$unit"
-    done
-    script=$(PYTHONPATH=$root/tests/harness:$root/tests/interop/deployment python3 -c 'import installed; print(installed.BOOT)')
-    (
-        echo 0 >"$groups/h$1/cgroup.procs"
-        exec nsenter --net="/run/netns/h$1" unshare --mount --pid --fork --kill-child --uts --ipc --cgroup \
-            sh -c "$script" sh "$machine"
-    ) &
+    nsenter --net="/run/netns/h$1" sh "$root/tests/harness/quorate_harness/boot.sh" memory "$machine" "$groups/h$1" &
     eventually grep . "/proc/$!/task/$!/children"
     tr -d ' ' <"/proc/$!/task/$!/children" >"$machine.pid"
     eventually on "$1" systemctl is-active quorate-test

@@ -19,11 +19,10 @@ from functools import partial
 from pathlib import Path
 
 from quorate_harness import ROOT, TIMEOUT_S, CommandError, require, retry, run, until
-from web_site import Acme
-
-sys.path.append(str(ROOT / "tests/bench/compare/applications"))
-from booted import boot_command, enter_command
+from quorate_harness.boot import boot_command
 from quorate_harness.machines import CLIENT, Lan, lan, prepare
+from quorate_harness.namespaces import enter_command
+from web_site import Acme
 
 HOST = "notes.example.com"
 LOGIN = {"identity": "you@example.com", "password": "a long password"}

@@ -1,39 +1,15 @@
-"""Clusters whose machines each boot a real systemd, which starts the node.
+"""Clusters whose machines each boot a real systemd, which starts the node. Only their volumes survive a kill."""
 
-A machine's root is this system's, with changes in memory. Only its volumes survive a kill. All of its processes,
-including systemd and containers, are in its network namespace, so the faults of a `Lan` reach them.
-"""
-
-import shutil
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 from quorate_harness import ROOT, must
+from quorate_harness.boot import UNITS, boot_command
 from quorate_harness.cluster import Cluster
-from quorate_harness.machines import Lan, ip_of
-
-sys.path.append(str(ROOT / "tests/interop/deployment"))
-from installed import BOOT
+from quorate_harness.machines import ip_of
+from quorate_harness.namespaces import enter_command
 
 DATA = Path("/var/lib/quorate")
-UNITS = "etc/systemd/system"
-# These would change the shared kernel, or start maintenance jobs.
-MASKED = ("systemd-sysctl.service", "systemd-binfmt.service", "systemd-modules-load.service", "timers.target")
-POWER_ON = """set -e
-echo 0 >"$2/cgroup.procs"
-mount -t tmpfs none "$1/memory"
-mkdir "$1/memory/work" "$1/memory/root"
-cp -a "$1/files" "$1/memory/upper"
-exec unshare --pid --fork --kill-child --uts --ipc --cgroup sh -c "$3" sh "$1/memory"
-"""
-# The unit that `BOOT` starts.
-FIRST_UNIT = """[Unit]
-Wants=quorate.service
-[Service]
-ExecStart=journalctl --follow --lines=all --output=short-precise
-StandardOutput=append:/test/journal
-"""
 # From "Virtual IP" in docs/guides/applications.md.
 VIRTUAL_IP = """[Service]
 PrivateUsers=no
@@ -51,30 +27,6 @@ KillMode=mixed
 """
 # The host may have no cgroup v2 controllers to delegate.
 CONTAINERS_CONF = '[engine]\ncgroup_manager = "cgroupfs"\n[containers]\ncgroups = "disabled"\n'
-
-
-def boot_command(lan: Lan, machine: int, files: dict[str, str], volumes: dict[str, Path]) -> list[str | Path]:
-    """Prepares a machine's root with these files and mounts, and returns the command that boots it."""
-    folder = lan.home / f"machine{machine}"
-    shutil.rmtree(folder, ignore_errors=True)
-    (folder / "memory").mkdir(parents=True)
-    journal = lan.log(machine, "journal")
-    journal.touch()
-    mounts = (volumes | {"test/journal": journal}).items()
-    files = files | {place: "" for place, source in mounts if source.is_file()}
-    files["test/quorate-test.service"] = FIRST_UNIT
-    files["test/fstab"] = "".join(f"{source} /{place} none bind,X-mount.mkdir\n" for place, source in mounts)
-    # An empty unit file masks the unit.
-    for name, text in (files | {f"{UNITS}/{unit}": "" for unit in MASKED}).items():
-        (folder / "files" / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / "files" / name).write_text(text)
-    return ["unshare", "--mount", "sh", "-c", POWER_ON, "sh", folder, lan.new_cgroup(), BOOT]
-
-
-def enter_command(boot_pid: int) -> list[str]:
-    """Returns the prefix that runs a command on the machine that this process has booted."""
-    systemd = Path(f"/proc/{boot_pid}/task/{boot_pid}/children").read_text().strip()
-    return ["nsenter", "--all", "--target", systemd]
 
 
 class Booted(Cluster):
