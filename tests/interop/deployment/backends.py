@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests applications as systemd units and as containers, with real systemd and podman (see `installed.py`)."""
+"""Tests applications as systemd units and as containers, with real systemd and podman."""
 
 import shutil
 import subprocess
@@ -8,7 +8,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from installed import HERE, SERVICE, run_isolated
+from installed import HERE, TIMEOUT_S
+from quorate_harness.boot import run_booted
 
 
 def main() -> None:
@@ -20,8 +21,7 @@ def main() -> None:
         out.mkdir()
         subprocess.run(["strip", "-o", out / "quorate", binary], check=True)
         shutil.copy(HERE / "backends.sh", out)
-        service = SERVICE.replace("/test/installed.sh /test/one.deb /test/newer.deb", "/test/backends.sh")
-        if not run_isolated(out, service):
+        if not run_booted(out, "/test/backends.sh", TIMEOUT_S):
             return
     print(f"a unit and a container ran, and ended with their node, in {time.monotonic() - started:.0f} s")
 

@@ -15,11 +15,12 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
+from quorate_harness.engines import KINDS, Engine
 from quorate_harness.owner import owner_headers
 from quorate_harness.terminal import Terminal
 
 BACKEND = sys.argv.pop(1)
-IS_CONTAINER = BACKEND in ("docker", "podman")
+IS_CONTAINER = BACKEND in KINDS
 BINARY = str(Path(__file__).with_name("quorate"))
 DATA = Path("/srv/node")
 # The program's working directory. Containers have it at the same path.
@@ -29,10 +30,8 @@ PORT = 18080
 HTTP = "127.0.0.1:4480"
 SERVER = ["/bin/busybox", "httpd", "-f", "-p", str(PORT), "-h", str(WORK)]
 SQL = 'sqlite3 -cmd ".timeout 9000" "$QUORATE_DATABASE_MAIN"'
-ENGINE = {
-    "docker": ["docker"],
-    "podman": ["podman", "--root=/srv/engine", "--network-config-dir=/srv/networks"],
-}.get(BACKEND, [])
+ENGINE = Engine(BACKEND, Path("/srv/engine"), has_bridge=True) if IS_CONTAINER else None
+CLIENT = ENGINE.client if ENGINE else []
 
 
 def output(*command: str) -> str:
@@ -81,27 +80,10 @@ def leftovers() -> list[str]:
     found = [*DATA.glob("apps/shop/outside-*"), *Path("/run/systemd/system").glob("quorate-shop-*")]
     names = [str(it) for it in found]
     if IS_CONTAINER:
-        names += output(*ENGINE, "ps", "--all", "--quiet", "--filter=label=quorate.beside").split()
+        names += output(*CLIENT, "ps", "--all", "--quiet", "--filter=label=quorate.beside").split()
     if BACKEND == "unit":
         names += output("systemctl", "list-units", "--all", "--no-legend", "quorate-shop-*").splitlines()
     return names
-
-
-def start_engine() -> None:
-    if BACKEND == "docker":
-        daemon = ["dockerd", "--data-root=/srv/engine", "--storage-driver=vfs"]
-    else:
-        settings = Path("/srv/containers.conf")
-        settings.write_text(
-            '[containers]\ndefault_ulimits = []\n[network]\nnetwork_backend = "netavark"\n'
-            '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\nruntime = "runc"\n'
-        )
-        os.environ.update(CONTAINERS_CONF=str(settings), STORAGE_DRIVER="vfs", DOCKER_HOST="unix:///run/engine.sock")
-        output(*ENGINE, "info")
-        daemon = [*ENGINE, "system", "service", "--time=0", "unix:///run/engine.sock"]
-    with Path("/srv/engine.log").open("w") as log:
-        subprocess.Popen(daemon, stdout=log, stderr=log)
-    wait("the engine", lambda: subprocess.run([*ENGINE, "info"], capture_output=True, check=False).returncode == 0)
 
 
 def build_image() -> None:
@@ -120,7 +102,7 @@ def build_image() -> None:
     for version in ("1", "2"):
         changes = [f"ENTRYPOINT {json.dumps(SERVER)}", f"ENV OWN=own{version}", f"WORKDIR {WORK}", f"USER {UID}"]
         output(
-            *ENGINE,
+            *CLIENT,
             "import",
             *quiet,
             *[f"--change={it}" for it in changes],
@@ -188,8 +170,8 @@ def setUpModule() -> None:
     WORK.mkdir(parents=True)
     os.chown(WORK, UID, UID)
     (WORK / "index.html").write_text("served")
-    if IS_CONTAINER:
-        start_engine()
+    if ENGINE:
+        os.environ["DOCKER_HOST"] = ENGINE.start().url
         build_image()
     if BACKEND == "unit":
         write_units()
@@ -350,7 +332,7 @@ class Release(Case):
     def test_one_that_cannot_start_has_not_failed(self) -> None:
         apply(f'{release("echo at last")}\nnetwork = "back"')
         wait("the cause is shown", lambda: "there is no network `back`" in status())
-        output(*ENGINE, "network", "create", *(["--disable-dns"] if BACKEND == "podman" else []), "back")
+        output(*CLIENT, "network", "create", *(["--disable-dns"] if BACKEND == "podman" else []), "back")
         wait("it runs without a restart", lambda: "at last" in log_of("release"), 90)
 
 

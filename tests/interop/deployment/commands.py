@@ -6,30 +6,27 @@ The variable `CASES` selects some of them, as in `Exec Jobs`.
 """
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from installed import HERE, SERVICE, TIMEOUT_S, run_isolated
+from installed import HERE, TIMEOUT_S
+from quorate_harness import ROOT
+from quorate_harness.boot import run_booted
+from quorate_harness.engines import SHARED_STATE
+from quorate_harness.namespaces import sandbox
 
 SELECTED = os.environ.get("CASES", "")
 NEEDS = {
-    "docker": ["dockerd", "docker", "iptables"],
-    "podman": ["podman", "runc", "iptables", "/usr/lib/podman/netavark"],
+    "docker": ["dockerd", "docker", "iptables", "curl"],
+    "podman": ["podman", "runc", "iptables", "curl", "/usr/lib/podman/netavark"],
     "unit": ["systemctl"],
     "custom": [],
 }
-# A machine with only a loopback interface. It hides the real one's engines and their state.
-MACHINE = """set -e
-for place in /run /srv /dev/shm /var/lib/containers /etc/docker; do
-    [ ! -d "$place" ] || mount -t tmpfs -o mode=755 none "$place"
-done
-ip link set lo up
-cp -r "$1"/* /srv
-env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin python3 /srv/command_cases.py "$2" $3
-"""
+CLEAN_ENVIRONMENT = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin"]
 
 
 def run(binary: Path, backend: str) -> None:
@@ -39,16 +36,16 @@ def run(binary: Path, backend: str) -> None:
         out.mkdir()
         subprocess.run(["strip", "-o", out / "quorate", binary], check=True)
         shutil.copy(HERE / "command_cases.py", out)
-        (out / "quorate_harness").mkdir()
-        shutil.copy(HERE / "../../harness/quorate_harness/terminal.py", out / "quorate_harness")
+        # Importing the whole package would change the defaults of the nodes, which these cases test.
+        skipped = shutil.ignore_patterns("__init__.py", "__pycache__")
+        shutil.copytree(ROOT / "tests/harness/quorate_harness", out / "quorate_harness", ignore=skipped)
+
         if backend == "unit":
-            cases = f"/usr/bin/python3 /test/command_cases.py unit {SELECTED}"
-            run_isolated(out, SERVICE.replace("/test/installed.sh /test/one.deb /test/newer.deb", cases))
+            run_booted(out, f"/usr/bin/python3 /test/command_cases.py unit {SELECTED}", TIMEOUT_S)
             return
-        unshare = ["unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        subprocess.run(
-            [*unshare, "sh", "-c", MACHINE, "sh", str(out), backend, SELECTED], check=True, timeout=2 * TIMEOUT_S
-        )
+        machine = sandbox("net", "uts", hide=[*SHARED_STATE, "/srv"], setup=[f"cp -r {shlex.quote(str(out))}/* /srv"])
+        cases = ["python3", "/srv/command_cases.py", backend, *SELECTED.split()]
+        subprocess.run([*machine, *CLEAN_ENVIRONMENT, *cases], check=True, timeout=2 * TIMEOUT_S)
 
 
 def main() -> None:

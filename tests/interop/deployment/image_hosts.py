@@ -11,18 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import Node, Process, accepts_connections, free_address, free_port, require, run, until
-from quorate_harness.process import attempt
+from quorate_harness import Node, Process, accepts_connections, engines, free_address, free_port, require, until
 
-# crun refuses a machine with both versions of cgroups. Locks in shared memory would be common to all engines.
-PODMAN_SETTINGS = """[containers]
-default_ulimits = []
-[engine]
-cgroup_manager = "cgroupfs"
-events_logger = "none"
-lock_type = "file"
-runtime = "runc"
-"""
 PROGRAM = '["/busybox", "sh", "-c", "/busybox cat /version; exec /busybox sleep 9999"]'
 
 
@@ -42,41 +32,11 @@ class Registry(Process):
         until("the registry listens", lambda: accepts_connections(self._port))
 
 
-class Engine(Process):
-    """Docker Engine or podman, with a store of its own. Its containers use the host's network."""
+class Engine(engines.Engine):
+    """It trusts the registry, and builds the tests' images. Its containers use the host's network."""
 
     def __init__(self, kind: str, home: Path, registry: Registry) -> None:
-        super().__init__(home.with_suffix(".log"))
-        home.mkdir()
-        self.url = f"unix://{home}/socket"
-        self._socket = home / "socket"
-        (home / "containers.conf").write_text(PODMAN_SETTINGS)
-        (home / "registries.conf").write_text(f'[[registry]]\nlocation = "{registry.address}"\ninsecure = true\n')
-        (home / "config.json").write_text("{}")
-        (home / "daemon.json").write_text(f'{{"deprecated-key-path": "{home}/key.json"}}')
-        self._env = os.environ | {
-            "CONTAINERS_CONF": f"{home}/containers.conf",
-            "CONTAINERS_REGISTRIES_CONF": f"{home}/registries.conf",
-            "DOCKER_CONFIG": str(home),
-        }
-        if kind == "docker":
-            self._client = ["docker", "--host", self.url]
-            paths = [f"--data-root={home}/store", f"--exec-root={home}/run", f"--pidfile={home}/pid"]
-            network = ["--bridge=none", "--iptables=false", f"--config-file={home}/daemon.json"]
-            self._server = ["dockerd", "--host", self.url, *paths, *network]
-        else:
-            self._client = ["podman", f"--root={home}/store", f"--runroot={home}/run", f"--tmpdir={home}/tmp"]
-            self._server = [*self._client, "system", "service", "--time=0", self.url]
-
-    def start(self) -> None:
-        self.spawn(*self._server, env=self._env)
-        until("the engine answers", lambda: self._socket.exists() and self.succeeds("images"))
-
-    def run(self, *arguments: object, input: bytes = b"") -> str:
-        return run(*self._client, *arguments, input=input, env=self._env).strip()
-
-    def succeeds(self, *arguments: object) -> bool:
-        return attempt(*self._client, *arguments, env=self._env).returncode == 0
+        super().__init__(kind, home, insecure_registry=registry.address)
 
     def build(self, name: str, version: str, padding_bytes: int = 0) -> str:
         """Makes an image whose program prints `version`, and returns its ID."""
@@ -97,7 +57,7 @@ class Engine(Process):
 
     def derive(self, name: str, base: str, version: str) -> str:
         """Like `build`, but adds a layer to `base` with the engine's builder, in that one's own format."""
-        context = self._socket.with_name("context")
+        context = self.home / "context"
         context.mkdir(exist_ok=True)
         (context / "version").write_text(f"version {version}\n")
         (context / "Dockerfile").write_text(f"FROM {base}\nCOPY version /version\n")
@@ -122,7 +82,7 @@ class SlowExport(socketserver.ThreadingUnixStreamServer):
     daemon_threads = True
 
     def __init__(self, engine: Engine) -> None:
-        self._engine = engine.url.removeprefix("unix://")
+        self._engine = str(engine.socket)
         self._turn = threading.Lock()
         self.busy_until = 0.0
         self.url = f"{engine.url}-slow"

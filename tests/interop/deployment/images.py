@@ -15,7 +15,9 @@ import unittest
 from pathlib import Path
 
 from image_hosts import Engine, Host, Registry, SlowExport
-from quorate_harness import CommandError, form_cluster, run, until
+from quorate_harness import CommandError, form_cluster, until
+from quorate_harness.engines import SHARED_STATE
+from quorate_harness.namespaces import sandbox
 
 ISOLATED = "QUORATE_IMAGES_DIRECTORY"
 BINARY = Path(sys.argv[1]).absolute()
@@ -239,11 +241,8 @@ class Mixed(Docker):
 
 def main() -> None:
     if ISOLATED in os.environ:
-        run("ip", "link", "set", "lo", "up")
-        for directory in filter(os.path.isdir, ("/run", "/etc/docker", "/var/lib/containers")):
-            run("mount", "-t", "tmpfs", "none", directory)
         unittest.main(argv=[sys.argv[0], *sys.argv[2:]], verbosity=2)
-    namespaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    namespaces = sandbox("net", hide=SHARED_STATE)
     with tempfile.TemporaryDirectory() as directory:
         env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
         done = subprocess.run([*namespaces, sys.executable, *sys.argv], env=env | {ISOLATED: directory}, check=False)
