@@ -13,13 +13,16 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from quorate_harness import run, until
+from quorate_harness import run
+from quorate_harness.cgroups import remove_cgroup
+from quorate_harness.namespaces import sandbox
 from quorate_harness.process import attempt
 
 WORK = "QUORATE_KUBE_WORK"
-UNSHARE = ["unshare", "--mount", "--net", "--pid", "--uts", "--ipc", "--fork", "--kill-child", "--mount-proc"]
-# The shell is process 1, and reaps the containers' shims.
-INIT = ["unshare", "--cgroup", "bash", "-c", '"$@" & wait $!', "init"]
+NAMESPACES = ("net", "uts", "ipc")
+HIDDEN = ("/run", "/var/lib", "/var/log", "/dev/shm")
+# It follows the move into the new groups, which become its roots.
+CGROUP_NAMESPACE = ["unshare", "--cgroup"]
 CONTROLLERS = {"cpu", "cpuset", "memory", "pids"}
 CGROUPS = Path("/sys/fs/cgroup")
 # No namespace covers these. The kubelet sets each one that differs, so it is shown files with the values that it wants.
@@ -61,7 +64,8 @@ def obstacle() -> str:
     """Returns why this machine cannot run a kubelet, or nothing."""
     if os.geteuid():
         return "a kubelet needs root"
-    if attempt(*UNSHARE, *INIT, "true").returncode:
+    # `ip` may not be installed yet, so the sandbox does not set up the network.
+    if attempt(*sandbox("uts", "ipc"), *CGROUP_NAMESPACE, "--net", "true").returncode:
         return "a kubelet needs namespaces, which cannot be created"
     if not all(os.access(it.parent(), os.W_OK) for it in hierarchies()):
         return "a kubelet needs cgroups, which cannot be created"
@@ -79,15 +83,6 @@ def create_group(group: Path) -> None:
             (group / name).write_text((group.parent / name).read_text())
 
 
-def remove_group(group: Path) -> None:
-    def remove() -> bool:
-        for directory, _, _ in os.walk(group, topdown=False):
-            os.rmdir(directory)
-        return True
-
-    until(f"the processes of {group} have ended", remove, tolerate=(OSError,))
-
-
 def kernel_settings() -> dict[str, str]:
     return {name: Path("/proc/sys", name).read_text() for name in KERNEL_SETTINGS}
 
@@ -103,9 +98,9 @@ def run_confined() -> int:
         groups = [it.parent() / f"quorate-kubernetes-{os.getpid()}" for it in hierarchies()]
         for group in groups:
             create_group(group)
-            cleanup.callback(remove_group, group)
-        join = "".join(f"echo 0 >'{group}/cgroup.procs' && " for group in groups)
-        command = [*UNSHARE, "sh", "-c", join + 'exec "$@"', "join", *INIT, sys.executable, *sys.argv]
+            cleanup.callback(remove_cgroup, group)
+        join = [f"echo 0 >'{group}/cgroup.procs'" for group in groups]
+        command = [*sandbox(*NAMESPACES, hide=HIDDEN, setup=join), *CGROUP_NAMESPACE, sys.executable, *sys.argv]
         child = cleanup.enter_context(subprocess.Popen(command, env=os.environ | {WORK: work}))
         cleanup.callback(child.kill)
         code = child.wait()
@@ -143,13 +138,10 @@ def enter() -> Path:
     """Returns a temporary directory, in a confined copy of this script. The original ends with that copy."""
     if WORK not in os.environ:
         sys.exit(run_confined())
-    for directory in ["/run", "/var/lib", "/var/log", "/dev/shm"]:
-        run("mount", "--types", "tmpfs", "none", directory)
     protect_kernel()
     mount_cgroups()
     # The kubelet requires it. The mounts were made private first, so nothing reaches the machine.
     run("mount", "--make-rshared", "/")
-    run("ip", "link", "set", "lo", "up")
     return Path(os.environ[WORK])
 
 
