@@ -111,7 +111,8 @@ class Project(ABC):
 
 class Django(Project):
     name = "django"
-    packages = ("django~=5.2.0", "gunicorn~=23.0")
+    # Django 6 needs Python 3.12, and the system's may be older.
+    packages = ("django>=5.2,<6.2", "gunicorn~=27.0")
     libraries = "venv"
     serve = "venv/bin/python -m gunicorn --bind 0.0.0.0:$PORT --threads 4 --preload django_shop:application"
     migrate = "venv/bin/python django_shop.py migrate"

@@ -155,7 +155,7 @@ pub(crate) fn etcd(cx: &Context, all: bool) -> Result<String> {
         let python = if has("/usr/bin/python3") { "/usr/bin/python3" } else { "python3" };
         // The etcd3 package does not work with later versions of protobuf or tenacity.
         let packages =
-            "patroni[etcd3]==4.1.5 psycopg2-binary etcd3==0.12.0 protobuf<3.21 tenacity<7 pyyaml";
+            "patroni[etcd3]==5.0.0 psycopg2-binary etcd3==0.12.0 protobuf<3.21 tenacity<7 pyyaml";
         pip(cx, out.join("venv"), python, packages)?;
         npm(cx, out.join("node"), "etcd3@1.1.2")?;
     }

@@ -17,7 +17,7 @@ pub(crate) fn packages(cx: &Context) -> Result {
     let work = &cx.scratch;
     sh.set_var("QUORATE_BINARY", cx.binary()?);
     let python = sh.var("PYTHON").unwrap_or_else(|_| "python3".into());
-    let bin = tools::pip(cx, "clients", &python, "flit_core>=3.11,<4 h11>=0.16,<1 mypy pytest>=9")?;
+    let bin = tools::pip(cx, "clients", &python, "flit_core>=4.2,<5 h11>=0.16,<1 mypy pytest>=9")?;
     let modules = tools::typescript(cx)?;
     sh.set_var("TMPDIR", work);
 

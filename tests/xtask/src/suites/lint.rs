@@ -24,7 +24,7 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     let sh = &cx.sh;
     let cache = cx.target.join("lint");
     // The Python client and its tests import h11 and pytest, and the console's test playwright.
-    let bin = tools::pip(cx, "lint", "python3", "ruff==0.17.8 mypy h11 pytest playwright")?;
+    let bin = tools::pip(cx, "lint", "python3", "ruff==0.17.9 mypy h11 pytest playwright")?;
     sh.set_var("RUFF_CACHE_DIR", cache.join("ruff"));
     let all = cmd!(sh, "git ls-files '*.py'").read()?;
     cmd!(sh, "{bin}/ruff check --line-length 120").args(all.lines()).quiet().run()?;
