@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust, Node.js and micromamba, and restores the compiled dependencies and the suites' tools
+description: Installs Rust, Node.js, micromamba and etcd, and restores the compiled dependencies and the suites' tools
 
 inputs:
   cache:
@@ -15,6 +15,14 @@ runs:
         node-version: 26
     - shell: bash
       run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+    # The suites would take it from apt's mirror of Debian, and Ubuntu has none.
+    - name: Install etcd 3.5
+      shell: bash
+      env:
+        GH_TOKEN: ${{ github.token }}
+      run: |
+        gh release download v3.5.16 --repo etcd-io/etcd --pattern '*-linux-amd64.tar.gz' --output - | tar -xz -C "$RUNNER_TEMP"
+        echo "$RUNNER_TEMP/etcd-v3.5.16-linux-amd64" >>"$GITHUB_PATH"
     - name: Allow the user namespaces that the tests create
       shell: bash
       run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

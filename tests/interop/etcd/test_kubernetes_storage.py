@@ -18,7 +18,7 @@ UNPACKED = CACHE / "debian"
 GOPATH = UNPACKED / "usr/share/gocode"
 PACKAGE = GOPATH / "src/k8s.io/apiserver/pkg/storage/etcd3"
 PROGRAM = CACHE / "etcd3.test"
-SOURCE = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian unstable main\n"
+KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 SELECTED = os.environ.get("STORAGE_TESTS")
 MIN_PASSED = 70
 INSTALL_TIMEOUT_S = 3600
@@ -28,9 +28,14 @@ TEST_TIMEOUT_S = 300
 def download():
     """Unpacks the sources and their compiler. The package lists are private, so the system's apt is not changed."""
     require("apt-get", "Debian's apt")
+    mirrors = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
+    if not mirrors:
+        print("\nNOT RUN: Kubernetes' storage tests, which need a mirror of Debian in apt's sources and lists")
+        raise unittest.SkipTest("apt knows no mirror of Debian")
+
     apt = UNPACKED / "apt"
     (apt / "lists/partial").mkdir(parents=True)
-    (apt / "sources.list").write_text(SOURCE)
+    (apt / "sources.list").write_text(f"deb [signed-by={KEYRING}] {mirrors[0]} unstable main\n")
     (apt / "status").touch()
     settings = [f"Etc::sourcelist={apt}/sources.list", "Etc::sourceparts=-", f"Cache={apt}"]
     settings += [f"State::lists={apt}/lists", f"State::status={apt}/status"]

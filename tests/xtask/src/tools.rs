@@ -197,6 +197,14 @@ exec "$libraries"/ld-linux-*.so.* --library-path "$libraries" "$usr/lib/{package
     Ok(folder)
 }
 
+/// Returns the mirror of Debian that the system's apt uses.
+fn debian_mirror(cx: &Context) -> Result<String> {
+    let query = ["--format", "$(REPO_URI)", "Label: Debian"];
+    let mirrors = cmd!(cx.sh, "apt-get indextargets {query...}").read()?;
+    let advice = "apt knows no mirror of Debian: add one to its sources, and run `apt-get update`";
+    mirrors.lines().next().map(str::to_owned).ok_or_else(|| Error::Unavailable(advice.into()))
+}
+
 /// Unpacks the packages that `apt-get REQUEST` downloads from a release of Debian. It uses lists of
 /// its own, so that the system's apt is not changed.
 fn unpack_debian(
@@ -205,15 +213,15 @@ fn unpack_debian(
     release: &str,
     request: &str,
 ) -> Result<PathBuf> {
-    const SOURCE: &str = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \
-                          http://deb.debian.org/debian";
+    const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
     let sh = &cx.sh;
     once(name, &format!("{release} {request}"), |folder| {
+        let source = format!("deb [signed-by={KEYRING}] {} {release} main\n", debian_mirror(cx)?);
         let apt = sh.create_dir(folder.join("apt"))?;
         let _inside = sh.push_dir(&apt);
         sh.create_dir("lists/partial")?;
         sh.write_file("status", "")?;
-        sh.write_file("sources.list", format!("{SOURCE} {release} main\n"))?;
+        sh.write_file("sources.list", source)?;
         let apt_get = || {
             cmd!(
                 sh,
