@@ -1,5 +1,6 @@
 """Fresh servers that boot systemd and `sshd`. They need root, and `namespaces.isolate_mounts`."""
 
+import os
 import subprocess
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -16,6 +17,16 @@ SSHD_CONFIG = "HostKey /test/host\nAuthorizedKeysFile /test/user.pub\nPasswordAu
 # The services and containers of this system must not start there.
 EMPTIED = (f"{UNITS}/multi-user.target.wants", f"{UNITS}/sockets.target.wants", "var/lib/docker", "var/lib/containerd")
 BOOT_TIMEOUT_S = 120
+
+
+def _lift_dirty_limit(mount_point: Path) -> None:
+    """A killed machine's volume leaves its limit of dirty pages on the loop device, where it would stall a boot."""
+    device = mount_point.stat().st_dev
+    settings = Path(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}")
+    (settings / "max_ratio").write_text("100")
+    # It exists from Linux 6.2.
+    if (settings / "strict_limit").exists():
+        (settings / "strict_limit").write_text("0")
 
 
 class BootedServers:
@@ -44,6 +55,7 @@ class BootedServers:
         run("mke2fs", "-q", "-t", "ext4", "-O", "^has_journal", disk, "16G")
         run("mount", "-o", "loop", disk, folder)
         self._cleanup.callback(run, "umount", "--lazy", folder)
+        _lift_dirty_limit(folder)
 
         emptied = {place: folder / place.replace("/", "-") for place in EMPTIED}
         for directory in emptied.values():
