@@ -39,7 +39,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::{Cx, Effects, Input, Machine, Never, Time};
 
-use crate::words::Span;
+use crate::values::Span;
 
 pub mod stop;
 

@@ -9,6 +9,9 @@
 //!
 //! Unknown keys are rejected, because the author relies on them. A node therefore never runs only
 //! part of a definition that was written for a newer version.
+//!
+//! Each module below has the types of one setting, or of a few related ones. A check that needs the
+//! registry is in [`program`](crate::program), [`data`](crate::data) or [`deploy`](crate::deploy).
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -17,31 +20,50 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::activation::{Planned, Step};
-use crate::address::{self, Address};
-use crate::checks::Checks;
-use crate::confinement::Confinement;
-use crate::federation::ZoneSettings;
-use crate::history::Tiers;
-use crate::hooks::Hooks;
-use crate::ingress::{Http, Tcp};
-use crate::jobs::Job;
-use crate::partition_data::PartitionData;
-use crate::process::{Commands, Limits, StopSignal};
-use crate::release::RELEASE_TIMEOUT_MS;
-use crate::replication_defaults::{day, is_day, two};
-use crate::sealed_env::SealedEnv;
-use crate::secret_name::SecretName;
+use crate::definition::address::Address;
+use crate::definition::confinement::Confinement;
+use crate::definition::federation::ZoneSettings;
+use crate::definition::history::Tiers;
+use crate::definition::hooks::Hooks;
+use crate::definition::ingress::{Http, Tcp};
+use crate::definition::jobs::Job;
+use crate::definition::partition_data::PartitionData;
+use crate::definition::process::{Commands, Limits, StopSignal};
+use crate::definition::release::RELEASE_TIMEOUT_MS;
+use crate::definition::replication_defaults::{day, is_day, two};
+use crate::definition::sealed_env::SealedEnv;
+use crate::definition::snapshots::Snapshots;
+use crate::definition::strategy::Policy;
+use crate::definition::volumes::{SyncReplies, Volume};
+use crate::definition::window::Window;
 use crate::service::Service;
-use crate::snapshots::Snapshots;
+use crate::service::checks::Checks;
 use crate::stack::Stack;
-use crate::strategy::Policy;
-use crate::volumes::{SyncReplies, Volume};
-use crate::window::Window;
-use crate::words::{Label, Mode, Name, Ready, Span};
+use crate::values::secret_name::SecretName;
+use crate::values::{Label, Mode, Name, Ready, Span};
 
+pub mod address;
+pub mod confinement;
+pub mod federation;
+pub mod files;
+pub mod history;
+pub mod hooks;
+pub mod ingress;
+pub mod jobs;
+#[cfg(test)]
+mod limits;
+pub mod partition_data;
+pub mod process;
+pub mod release;
+pub(crate) mod replication_defaults;
+pub mod sealed_env;
+pub mod snapshots;
+pub mod strategy;
 #[cfg(test)]
 mod tests;
 mod validation;
+pub mod volumes;
+pub mod window;
 
 pub(crate) use validation::{check_replication, is_path};
 
@@ -221,13 +243,13 @@ pub struct Definition {
     /// The replicated SQLite databases, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub database: BTreeMap<Name, Database>,
-    /// The replicated directories. See [`files`](crate::files).
+    /// The replicated directories. See [`files`](crate::definition::files).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
     /// Names and paths in `files` that are not replicated, such as caches. `*` stands for any text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
-    /// The replicated file systems, by name. See [`volumes`](crate::volumes).
+    /// The replicated file systems, by name. See [`volumes`](crate::definition::volumes).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volume: BTreeMap<Name, Volume>,
     /// Which replies wait until the volumes and `files` are replicated. By default all do.

@@ -13,6 +13,8 @@
 //!
 //! `app apply` has the nodes fetch its version, and records its deploy as `Starting`. `app rollback` changes the
 //! definition without a trial. Both replace the deploys that have not ended.
+//!
+//! [`admission`] checks a definition against the other applications and the version that it replaces.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -20,12 +22,18 @@ use alloc::vec::Vec;
 use crate::definition::Definition;
 use crate::record::update::Update;
 use crate::record::{App, View};
-use crate::words::{Name, Span};
+use crate::values::{Name, Span};
 
+pub mod admission;
+#[doc(hidden)]
+pub mod data_change;
+#[doc(hidden)]
+pub mod image_retention;
 mod instances;
 mod machine;
 pub mod progress;
 pub mod request;
+mod stack_ports;
 mod start;
 #[cfg(test)]
 mod tests;

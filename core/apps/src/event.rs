@@ -34,7 +34,7 @@ use core::str::FromStr;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::words::{Name, Wrong, as_text};
+use crate::values::{Name, Wrong, as_text};
 use crate::zone::ZoneId;
 
 pub use following::{FeedMessage, FeedSender, Following, MAX_SUBJECTS, Question};

@@ -23,7 +23,7 @@
 //! against that other application's node. Two applications with mutual affinity can start on any
 //! eligible node, and start over elsewhere when both must leave.
 //!
-//! **Maintenance windows.** A move to a better node also waits for the [`window`](crate::window) of
+//! **Maintenance windows.** A move to a better node also waits for the [`window`](crate::definition::window) of
 //! the application and of both nodes, if they have one.
 //!
 //! **Rings.** A ring runs on every eligible node, or on up to `count` nodes, with current members
@@ -34,6 +34,8 @@
 //! lock, so failover needs no placer. Of equally suitable nodes, those in the table stay, because they
 //! have the replicas; then come those that stand by for the fewest others. Affinity leaves an
 //! application without any, unless it has a database: see `affinity`.
+//!
+//! Each node records in a [`timeline`] where applications have run, for operators.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -46,12 +48,12 @@ use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::definition::STANDBYS;
+use crate::definition::window::Window;
 use crate::record::update::Update;
 use crate::record::{App, Card, Moved, Report, State, Table, View};
 use crate::ring::table::assign_partitions;
 use crate::update::{Trial, is_retiring};
-use crate::window::Window;
-use crate::words::{Id, Label, Mode, Name};
+use crate::values::{Id, Label, Mode, Name};
 use choice::Choice;
 
 mod affinity;
@@ -60,6 +62,7 @@ pub mod pace;
 pub mod rebalance;
 #[cfg(test)]
 mod tests;
+pub mod timeline;
 mod updates;
 
 pub use affinity::followed_to;

@@ -32,10 +32,10 @@ use quorate_machine::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::checks::CheckStatus;
 use crate::definition::Definition;
-use crate::window::Window;
-use crate::words::{Id, Label, Name};
+use crate::definition::window::Window;
+use crate::service::checks::CheckStatus;
+use crate::values::{Id, Label, Name};
 use crate::zone::Zone;
 use ring::RingKey;
 
@@ -188,7 +188,7 @@ pub struct Synced {
     pub primary: Id,
     /// The in-sync replicas, including the primary.
     pub members: BTreeSet<Id>,
-    /// The maximum number of replicas that a commit needs. It overrides the definition. See [`copies`](crate::copies).
+    /// The maximum number of replicas that a commit needs. It overrides the definition. See [`copies`](crate::data::copies).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_copies: Option<u32>,
 }

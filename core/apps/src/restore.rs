@@ -11,7 +11,7 @@ use alloc::string::{String, ToString};
 
 use crate::deploy::{Change, Deploy, Phase};
 use crate::record::{App, Moved, View};
-use crate::words::{Id, Label};
+use crate::values::{Id, Label};
 
 /// The node on which a backup is restored.
 #[derive(Clone, Debug)]

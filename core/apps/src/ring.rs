@@ -52,10 +52,10 @@ use alloc::vec::Vec;
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, earliest};
 
+use crate::definition::partition_data::{DirectoryId, MAX_TRANSFERS, Progress, Source};
 pub use crate::definition::{MAX_PARTITIONS, PARTITIONS, Partition};
-use crate::partition_data::{DirectoryId, MAX_TRANSFERS, Progress, Source};
 use crate::record::{View, encode};
-use crate::words::{Id, Name};
+use crate::values::{Id, Name};
 use registry::{Owner, Write, Written};
 use transfer::Transfer;
 use words::{FromProgram, ToProgram};

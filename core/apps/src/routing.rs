@@ -1,4 +1,4 @@
-//! Where the [ingress](crate::ingress) sends a request.
+//! Where the [ingress](crate::definition::ingress) sends a request.
 //!
 //! Every node with an ingress derives its routes from its view of the registry, which may be stale.
 //! That is safe, because the node of an instance admits a connection only while the instance is
@@ -16,13 +16,13 @@ use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
+use crate::definition::ingress::certificate::Certificate;
+use crate::definition::ingress::path::PathPrefix;
+use crate::definition::ingress::{Destination, HostName, Http, Tcp};
 use crate::definition::{Definition, MAX_LISTED};
-use crate::ingress::certificate::Certificate;
-use crate::ingress::path::PathPrefix;
-use crate::ingress::{Destination, HostName, Http, Tcp};
 use crate::record::{AWAITING_TRAFFIC, FAILED_CHECK, Report, State, View};
 use crate::update::withheld_builds;
-use crate::words::{Name, Ready, Wrong};
+use crate::values::{Name, Ready, Wrong};
 
 pub mod table;
 #[cfg(test)]

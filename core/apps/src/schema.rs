@@ -4,16 +4,16 @@ use alloc::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
-use crate::address::Ip;
+use crate::definition::address::Ip;
+use crate::definition::ingress::HostName;
+use crate::definition::ingress::path::PathPrefix;
+use crate::definition::jobs::Schedule;
+use crate::definition::process::{Cpu, Memory, StopSignal};
+use crate::definition::volumes::Size;
+use crate::definition::window::Window;
 use crate::event::{Pattern, Subject};
-use crate::ingress::HostName;
-use crate::ingress::path::PathPrefix;
-use crate::jobs::Schedule;
-use crate::process::{Cpu, Memory, StopSignal};
-use crate::secrets::SecretName;
-use crate::volumes::Size;
-use crate::window::Window;
-use crate::words::{Id, Label, Mode, Name, Ready, Span};
+use crate::program::secrets::SecretName;
+use crate::values::{Id, Label, Mode, Name, Ready, Span};
 
 macro_rules! strings {
     ($($name:ident { $($key:literal: $value:tt),* })*) => {$(

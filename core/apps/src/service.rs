@@ -19,6 +19,7 @@ pub mod backoff;
 pub mod breaker;
 pub mod call;
 pub mod catalog;
+pub mod checks;
 pub mod health;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,7 @@ use alloc::string::String;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::words::{Id, Name, Ready, Span, Wrong};
+use crate::values::{Id, Name, Ready, Span, Wrong};
 use crate::zone::ZoneId;
 
 /// The prefix of all service instance keys in the registry.

@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::secret_name::SecretName;
-use crate::words::{Name, Wrong};
+use crate::values::secret_name::SecretName;
+use crate::values::{Name, Wrong};
 
 #[doc(hidden)]
 pub mod delivery;

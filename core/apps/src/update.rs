@@ -27,10 +27,10 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 
 use crate::definition::Definition;
+use crate::definition::strategy::{Policy, Strategy};
 use crate::record::update::{Phase, Terms, Update};
 use crate::record::{AWAITING_TRAFFIC, App, Report, State, View};
-use crate::strategy::{Policy, Strategy};
-use crate::words::{Id, Mode, Name, Wrong};
+use crate::values::{Id, Mode, Name, Wrong};
 
 #[cfg(test)]
 mod tests;

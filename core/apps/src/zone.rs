@@ -50,7 +50,7 @@ use quorate_machine::Time;
 use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
-use crate::words::{Id, Name, Wrong, as_text};
+use crate::values::{Id, Name, Wrong, as_text};
 use promotion::Evidence;
 use witness::Witness;
 

@@ -2,10 +2,10 @@
 //! take over.
 
 use quorate_apps::activation::Step;
-use quorate_apps::agent::{Agent, Command, Entry, Event, Office};
 use quorate_apps::definition::{Database, Definition};
+use quorate_apps::lifecycle::agent::{Agent, Command, Entry, Event, Office};
 use quorate_apps::record::{App, Key, Report, State, Table, encode};
-use quorate_apps::words::{Id, Name, Span};
+use quorate_apps::values::{Id, Name, Span};
 use quorate_machine::{Cx, Events, Input, Machine, NodeId, Time, WallTime};
 
 const ADA: NodeId = NodeId([1; 32]);

@@ -4,9 +4,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_apps::artifact::{key_prefix, obsolete};
 use quorate_apps::deploy::retained;
-use quorate_apps::words::Name;
+use quorate_apps::program::artifact::{key_prefix, obsolete};
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 
 use crate::Registry;

@@ -4,8 +4,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use quorate_apps::ingress::HostName;
-use quorate_apps::ingress::certificate::{Certificate, RenewalInformation, is_current};
+use quorate_apps::definition::ingress::HostName;
+use quorate_apps::definition::ingress::certificate::{Certificate, RenewalInformation, is_current};
 use quorate_apps::record::View;
 use quorate_apps::record::deployment::{certificate_key, common_directory};
 use quorate_apps::routing::{certificate_owner, served_hosts};

@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::ClusterError;
 use quorate_machine::NodeId;
 

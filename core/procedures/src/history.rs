@@ -1,7 +1,7 @@
 //! Decides whether a replica's state may go into its point-in-time history as the present one.
 
 use quorate_apps::record::Synced;
-use quorate_apps::words::Id;
+use quorate_apps::values::Id;
 use quorate_cluster::client::Connection;
 use quorate_cluster::cluster::Read;
 

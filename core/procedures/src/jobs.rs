@@ -1,11 +1,11 @@
-//! Runs one of an application's [jobs](quorate_apps::jobs) beside its program.
+//! Runs one of an application's [jobs](quorate_apps::definition::jobs) beside its program.
 
 use core::convert::Infallible;
 
-use quorate_apps::duty::may_run_job;
-use quorate_apps::jobs::{History, Job, Outcome, Run};
+use quorate_apps::definition::jobs::{History, Job, Outcome, Run};
+use quorate_apps::lifecycle::desired_state::may_run_job;
 use quorate_apps::record::deployment::job_key;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 
 use crate::{RETRY_MS, Registry};

@@ -2,7 +2,7 @@
 //! supervisors then act.
 
 use quorate_apps::record::{App, Moved};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::Connection;
 use quorate_cluster::cluster::Read;

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_apps::record::deployment::restoring_key;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::Read;
 

@@ -3,16 +3,16 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use quorate_apps::agent::Entry;
+use quorate_apps::definition::partition_data::Location;
 use quorate_apps::deploy::Change;
-use quorate_apps::partition_data::Location;
+use quorate_apps::lifecycle::agent::Entry;
 use quorate_apps::record::deployment::{release_key, restoring_key};
 use quorate_apps::record::stop;
 use quorate_apps::record::update::Update;
 use quorate_apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_apps::ring::Partition;
 use quorate_apps::ring::registry::{Owner, RingKey, Seat};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::{self, Read, Request};
 use quorate_cluster::registry::{self, Command, Fence, Item, Reply};

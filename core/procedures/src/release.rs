@@ -1,18 +1,18 @@
-//! Runs an application's [release command](quorate_apps::release) before its program starts.
+//! Runs an application's [release command](quorate_apps::definition::release) before its program starts.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quorate_apps::data::replicas::Replicas;
 use quorate_apps::definition::Definition;
+use quorate_apps::definition::release::Releases;
+use quorate_apps::definition::release::undo::{Attempt, Companion, Obstacle, Stage};
 use quorate_apps::deploy::rejected_release;
 use quorate_apps::record::View;
 use quorate_apps::record::deployment::release_key;
-use quorate_apps::release::Releases;
-use quorate_apps::release::undo::{Attempt, Companion, Obstacle, Stage};
-use quorate_apps::replicas::Replicas;
 use quorate_apps::restore::undo;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_machine::NodeId;
 

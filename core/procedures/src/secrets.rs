@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 
 use quorate_apps::deploy::retained;
 use quorate_apps::record::View;
-use quorate_apps::words::Id;
+use quorate_apps::values::Id;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::Read;
 use quorate_machine::NodeId;

@@ -6,10 +6,10 @@
 use alloc::format;
 use alloc::string::String;
 
+use quorate_apps::definition::release::Releases;
+use quorate_apps::definition::release::undo::Obstacle;
 use quorate_apps::record::deployment::release_key;
-use quorate_apps::release::Releases;
-use quorate_apps::release::undo::Obstacle;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::Read;
 

@@ -4,7 +4,7 @@ use quorate_apps::definition::Definition;
 use quorate_apps::deploy::Kind;
 use quorate_apps::record::{App, Moved, View};
 use quorate_apps::stack::Stack;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::Connection;
 
 use crate::{Error, Refusal, Registry};

@@ -7,12 +7,12 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_apps::data::replicas::Replicas;
+use quorate_apps::definition::release::Releases;
+use quorate_apps::definition::release::undo::{Attempt, Obstacle, Stage};
 use quorate_apps::record::Key;
 use quorate_apps::record::deployment::release_key;
-use quorate_apps::release::Releases;
-use quorate_apps::release::undo::{Attempt, Obstacle, Stage};
-use quorate_apps::replicas::Replicas;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::registry::Fence;
 

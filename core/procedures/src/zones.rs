@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quorate_apps::definition::Definition;
 use quorate_apps::record::App;
-use quorate_apps::words::{Mode, Name};
+use quorate_apps::values::{Mode, Name};
 use quorate_apps::zone::witness::Terms;
 use quorate_apps::zone::{Gate, Zone, ZoneAnnouncement, ZoneId};
 use quorate_cluster::client::Connection;

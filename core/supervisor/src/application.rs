@@ -15,12 +15,12 @@ use alloc::vec::Vec;
 
 use quorate_apps::activation::Step;
 use quorate_apps::activation::stop::Progress;
-use quorate_apps::agent::{self, Office};
 use quorate_apps::definition::Definition;
+use quorate_apps::lifecycle::agent::{self, Office};
 use quorate_apps::record::Key;
 use quorate_apps::ring::registry::RingKey;
 use quorate_apps::ring::{Order, RingInput};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::Campaign;
 use quorate_cluster::cluster::Request;
 use quorate_cluster::registry::Fence;

@@ -4,12 +4,12 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use quorate_apps::copies::next_limit;
+use quorate_apps::data::copies::next_limit;
+use quorate_apps::data::first_start;
+use quorate_apps::data::replicas::{Replicas, STALLED, are_complete_where_placed};
 use quorate_apps::definition::Definition;
-use quorate_apps::first_start;
 use quorate_apps::record::{CopyReport, Key, State, Synced, View, encode};
-use quorate_apps::replicas::{Replicas, STALLED, are_complete_where_placed};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_cluster::registry::{Command, Fence, Item};
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};

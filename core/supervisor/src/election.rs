@@ -8,7 +8,7 @@
 
 use alloc::vec::Vec;
 
-use quorate_apps::agent::Office;
+use quorate_apps::lifecycle::agent::Office;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Campaign, Candidate, Port, Stage};
 use quorate_cluster::cluster::Loss;

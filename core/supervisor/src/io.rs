@@ -4,9 +4,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_apps::agent;
+use quorate_apps::lifecycle::agent;
 use quorate_apps::record::View;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{Port, Session};
 use quorate_cluster::cluster::ClusterId;
 use quorate_machine::{NodeId, Time};

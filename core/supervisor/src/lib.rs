@@ -1,6 +1,6 @@
 //! The supervisor: one state machine that composes everything a node does for applications.
 //!
-//! The [agent](quorate_apps::agent) decides which programs should run, the
+//! The [agent](quorate_apps::lifecycle::agent) decides which programs should run, the
 //! [cluster](quorate_cluster) grants locks, [replication](quorate_replication) makes commits durable,
 //! and [zones](quorate_apps::zone) decide which site is the primary. Whether a program may write to
 //! a database depends on all four, so their composition is a machine too. Its host starts processes,

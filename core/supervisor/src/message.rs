@@ -7,10 +7,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
-use quorate_apps::agent;
 use quorate_apps::definition::Definition;
+use quorate_apps::lifecycle::agent;
 use quorate_apps::record::FileOwner;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_apps::zone::proof::Positions;
 use quorate_apps::zone::standby::Files;
 use quorate_apps::zone::{Followed, Gate, ZoneId};

@@ -10,9 +10,9 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use quorate_apps::agent::{Command, Entry};
+use quorate_apps::lifecycle::agent::{Command, Entry};
 use quorate_apps::record::{APPS, Key, NODES, RESTORING, node_of_features_key};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, WatchEnd, WatchUpdate};
 use quorate_cluster::registry::{Change, Item, Target};

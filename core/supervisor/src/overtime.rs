@@ -11,10 +11,10 @@
 //! ended, so it outlasts the overtime. Meanwhile it leaves the lock to the other node, which may
 //! still have data to replicate. It waits longer while that node reports that its stop is blocked.
 
+use quorate_apps::data::replicas::Replicas;
 use quorate_apps::record::View;
 use quorate_apps::record::stop::{OVERTIME_MS, RETURN_WITHIN_MS};
-use quorate_apps::replicas::Replicas;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::cluster::{Guard, Request};
 use quorate_cluster::registry::Reply;
 use quorate_machine::{NodeId, Time};

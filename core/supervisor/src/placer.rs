@@ -4,9 +4,9 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use quorate_apps::agent;
+use quorate_apps::lifecycle::agent;
 use quorate_apps::record::{Key, PLACER, Table, encode};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::{Campaign, Candidate, Port, Stage};
 use quorate_cluster::registry::{Command, Fence, Op};
 use quorate_machine::Time;

@@ -3,7 +3,7 @@
 //! Lease renewals need neither, so such a primary would keep its lock while no commit completes.
 //! A commit that hangs in the kernel never reaches the node, which is why the disk is probed.
 
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_machine::Time;
 
 use crate::io::Io;

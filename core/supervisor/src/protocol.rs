@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use quorate_apps::definition::Definition;
 use quorate_apps::record::{FileOwner, encode};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_apps::zone::proof::Positions;
 use quorate_apps::zone::witness::{Witness, WitnessRequest};
 use quorate_apps::zone::{SwitchoverRequest, ZoneAnnouncement, ZoneId};

@@ -8,7 +8,7 @@ use alloc::{format, vec};
 use bytes::Bytes;
 use quorate_apps::deploy::{self, Change};
 use quorate_apps::record::{self, App, Key, Synced, View, encode};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, Request};
 use quorate_cluster::registry::{

@@ -5,7 +5,7 @@
 //! those are complete, so that no row refers to a missing file. The points from just before a release need no
 //! such margin: no program ran while they were recorded.
 
-use quorate_apps::release::Releases;
+use quorate_apps::definition::release::Releases;
 use quorate_machine::NodeId;
 use quorate_replication::timeline::resolution_ms;
 

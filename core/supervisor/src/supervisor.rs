@@ -4,9 +4,9 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_apps::agent::{self, Agent};
+use quorate_apps::lifecycle::agent::{self, Agent};
 use quorate_apps::record::{APPS, Key, View, encode};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Port, Response, Session};
 use quorate_cluster::cluster::ClusterId;

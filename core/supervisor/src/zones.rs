@@ -28,7 +28,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_apps::record::{App, View};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_apps::zone::witness::Vigil;
 use quorate_apps::zone::{Gate, MAX_GATES};
 use quorate_machine::{NodeId, Time};

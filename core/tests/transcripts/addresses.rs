@@ -1,7 +1,7 @@
 //! A virtual IP: probed, assigned to the interface for the duration of the lease, announced, and
 //! released.
 
-use quorate_core::apps::holding::{Command, Event, Holding, Seen};
+use quorate_core::apps::lifecycle::virtual_ip::{Command, Event, Holding, Seen};
 use quorate_core::identity::Identity;
 use quorate_core::machine::Time;
 

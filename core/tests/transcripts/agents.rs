@@ -4,11 +4,11 @@
 mod registry;
 
 use quorate_core::apps::activation::Step;
-use quorate_core::apps::agent::{Command, Office};
 use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::lifecycle::agent::{Command, Office};
 use quorate_core::apps::record::{App, Card, Key, Moved, encode};
 use quorate_core::apps::ring::{RingInput, words::FromProgram};
-use quorate_core::apps::words::{Id, Mode, Name, Span};
+use quorate_core::apps::values::{Id, Mode, Name, Span};
 
 use crate::stage::Stage;
 use crate::{A, B, C};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::words::Id;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Id;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::witness::{Due, Round, Terms, Vigil, WitnessRequest};
 use quorate_core::apps::zone::{Gate, Inquiry, Zone, ZoneAnnouncement, ZoneId};
 use quorate_core::machine::{NodeId, Time};

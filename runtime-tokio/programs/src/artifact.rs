@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_core::apps::artifact::is_placeholder;
+use quorate_core::apps::program::artifact::is_placeholder;
 use tar::{Archive, Builder, EntryType, Header};
 
 pub mod checksums;

@@ -1,14 +1,14 @@
-//! Runs a program's [named health checks](quorate_core::apps::checks).
+//! Runs a program's [named health checks](quorate_core::apps::service::checks).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::agent::Command;
-use quorate_core::apps::checks::dependencies;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::lifecycle::agent::Command;
+use quorate_core::apps::service::checks::dependencies;
 use quorate_core::apps::service::health::ServiceChecks;
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use quorate_platform::process::descendants;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use tokio::io::{AsyncRead, AsyncReadExt};

@@ -1,8 +1,8 @@
-//! Whether this machine can give applications their [own users](quorate_core::apps::own_user).
+//! Whether this machine can give applications their [own users](quorate_core::apps::program::own_user).
 
 use std::env;
 
-use quorate_core::apps::own_user::IDS;
+use quorate_core::apps::program::own_user::IDS;
 use quorate_platform::users;
 
 /// On a node with this environment variable, new applications keep the node's user.

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use quorate_core::apps::own_user;
+use quorate_core::apps::program::own_user;
 use quorate_platform::fs::{self, Permissions};
 use quorate_platform::users::Account;
 use tracing::warn;

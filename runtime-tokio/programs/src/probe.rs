@@ -6,12 +6,12 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::ifaddrs::getifaddrs;
-use quorate_core::apps::backend::Port;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::ingress::Http;
-use quorate_core::apps::ingress::origin::Origin;
+use quorate_core::apps::definition::ingress::Http;
+use quorate_core::apps::definition::ingress::origin::Origin;
+use quorate_core::apps::program::backend::Port;
 use quorate_core::apps::service::host_of;
-use quorate_core::apps::words::Ready;
+use quorate_core::apps::values::Ready;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy, sink};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::spawn_blocking;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::sync::LazyLock;
 
-use quorate_core::apps::agent::Command;
+use quorate_core::apps::lifecycle::agent::Command;
 
 /// The systemd unit of this node, if that has a sandbox.
 static UNIT: LazyLock<Option<String>> = LazyLock::new(|| {

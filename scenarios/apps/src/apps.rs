@@ -44,13 +44,13 @@ mod virtual_ip;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::apps::address::Address;
-use quorate_core::apps::agent::{Command, Event, Office};
+use quorate_core::apps::definition::address::Address;
 use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::lifecycle::agent::{Command, Event, Office};
 use quorate_core::apps::record::{Card, Key, State, encode};
 use quorate_core::apps::ring::Partition;
 use quorate_core::apps::service::Service;
-use quorate_core::apps::words::{Id, Mode, Name, Span};
+use quorate_core::apps::values::{Id, Mode, Name, Span};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Time};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};

@@ -18,7 +18,7 @@ mod plans;
 mod quiescence;
 mod reference;
 
-use quorate_core::apps::words::{Id, Span as Lasts};
+use quorate_core::apps::values::{Id, Span as Lasts};
 use quorate_core::apps::zone::witness::{Due, Round, Terms, Vigil, WitnessRequest};
 use quorate_core::apps::zone::{Gate, Zone, ZoneAnnouncement, ZoneId};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};

@@ -20,7 +20,7 @@ const MAX_PAUSE_MS: u64 = 10_000;
 /// A grace period grows to at most this multiple, since a program may ignore the signal and keep writing.
 pub const EXTENSION_FACTOR: u64 = 10;
 
-/// The state of a stop, as the host reports it with [`Command::Stopping`](crate::agent::Command::Stopping).
+/// The state of a stop, as the host reports it with [`Command::Stopping`](crate::lifecycle::agent::Command::Stopping).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Progress {

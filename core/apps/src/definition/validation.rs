@@ -9,16 +9,17 @@ use super::{
     Constraints, Database, Definition, MAX_COUNT, MAX_DATABASES, MAX_LIMIT_MS, MAX_LISTED,
     MAX_PARTITIONS, MAX_SERVICES, MAX_TOTAL_WEIGHT, STANDBYS, TTL_MS,
 };
-use crate::replication_defaults::RETENTION_MS;
-use crate::words::{Mode, Span, Wrong};
-use crate::{address, checks};
+use crate::definition::address;
+use crate::definition::replication_defaults::RETENTION_MS;
+use crate::service::checks;
+use crate::values::{Mode, Span, Wrong};
 
 /// Maximum length of a database path, in bytes.
 const MAX_PATH_BYTES: usize = 1_024;
 
 impl Definition {
     /// Validates the definition. Stored ones must pass too, so a stricter rule for a released key
-    /// belongs in [`change::check`](crate::change::check).
+    /// belongs in [`change::check`](crate::deploy::admission::check).
     ///
     /// # Errors
     ///

@@ -4,9 +4,9 @@ use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
+use crate::definition::release::Releases;
 use crate::record::{App, Report, State, View};
-use crate::release::Releases;
-use crate::words::{Mode, Name};
+use crate::values::{Mode, Name};
 
 /// Returns the instances of `build`, or of a later one, that have failed.
 pub(super) fn failures<'a>(

@@ -17,11 +17,11 @@ use super::instances::{
 };
 use super::{Cause, Change, Deploy, Kind, Phase, awaits_first_version, ready_versions, start};
 use crate::definition::Definition;
+use crate::definition::strategy::Policy;
 use crate::record::update::{self, Update};
 use crate::record::{App, State, View};
-use crate::strategy::Policy;
 use crate::update::{Trial, roll_back};
-use crate::words::{Id, Name, Span};
+use crate::values::{Id, Name, Span};
 
 /// Maximum wait for a standby that the previous deploy has only just released, in milliseconds.
 const SPARE_WAIT_MS: u64 = 15_000;

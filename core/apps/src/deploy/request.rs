@@ -8,11 +8,11 @@ use super::instances::{is_complete, is_working};
 use super::machine::no_eligible_node;
 use super::{Change, Deploy, Kind, MAX_DEPLOYS, Origin, Phase, ready_versions, retained, start};
 use crate::definition::Definition;
-use crate::duty::has_failed;
+use crate::lifecycle::desired_state::has_failed;
 use crate::record::update::{self, Update};
 use crate::record::{App, View};
 use crate::update::{Trial, apply};
-use crate::words::{Name, Wrong};
+use crate::values::{Name, Wrong};
 
 /// Maximum number of an application's deploys that have not ended.
 pub const MAX_QUEUED: usize = 4;

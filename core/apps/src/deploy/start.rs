@@ -7,14 +7,14 @@ use quorate_machine::NodeId;
 
 use super::instances::{is_complete, is_working};
 use super::{Deploy, Kind, MACHINE, ready_versions};
-use crate::backend::Mount;
 use crate::definition::Definition;
+use crate::definition::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
 use crate::placement::{Judged, explain};
+use crate::program::backend::Mount;
 use crate::record::update::{Phase, Terms, Update};
 use crate::record::{App, Report, State, View};
-use crate::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
 use crate::update::{self, Trial};
-use crate::words::{Id, Mode, Span, Wrong};
+use crate::values::{Id, Mode, Span, Wrong};
 
 /// The part of `http.hold` that is left for the previous version to start again, in milliseconds.
 const RESTART_MS: u64 = 5_000;
@@ -23,7 +23,7 @@ const USUAL_STOP_MS: u64 = 10_000;
 /// A version is never given up sooner than this for the sake of held requests, in milliseconds.
 const MIN_READY_MS: u64 = 10_000;
 /// The time that each instance adds to a trial's `within`, beyond its `start_within`, in milliseconds.
-const PER_INSTANCE_MS: u64 = crate::health::STEADY_MS;
+const PER_INSTANCE_MS: u64 = crate::lifecycle::health::STEADY_MS;
 
 /// How a deploy replaces the running version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -285,7 +285,7 @@ pub(super) fn records(
 ) -> Result<(App, Option<Update>), Wrong> {
     let app = view.app(&next.name).expect("a deploy's application exists");
     // The deploys before this one may have changed what it replaces.
-    crate::change::check(cluster, next)?;
+    crate::deploy::admission::check(cluster, next)?;
     check_reversible(view, app, next)?;
 
     let (mut started, mut update) = update::replace(app, next, revision);

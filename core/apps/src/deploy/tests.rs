@@ -10,7 +10,7 @@ use super::request::{MAX_QUEUED, Refusal, Request, latest_number, rollback_targe
 use super::*;
 use crate::definition::Database;
 use crate::record::{Key, Report, State, Table, encode};
-use crate::words::{Id, Span};
+use crate::values::{Id, Span};
 
 const NODE: NodeId = NodeId([1; 32]);
 

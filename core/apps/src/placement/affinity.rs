@@ -7,7 +7,7 @@ use quorate_machine::NodeId;
 
 use super::{IN_SYNC, Planner, Rules, Score};
 use crate::record::{App, View};
-use crate::words::{Id, Mode, Name};
+use crate::values::{Id, Mode, Name};
 
 /// Returns the nodes to which a singleton would follow the applications in its `beside`, if it has no
 /// standbys of its own for that reason.

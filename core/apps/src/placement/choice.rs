@@ -9,7 +9,7 @@ use quorate_machine::NodeId;
 
 use super::{Allowance, Deferred, GIVEN_UP, Planner, STANDBYS, Score};
 use crate::record::{App, Report};
-use crate::words::{Id, Name};
+use crate::values::{Id, Name};
 
 /// The inputs for choosing one application's nodes.
 pub(super) struct Choice<'c> {

@@ -10,7 +10,7 @@ use quorate_machine::NodeId;
 use super::Planner;
 use crate::record::{App, Report, View};
 use crate::update::Trial;
-use crate::words::{Mode, Name};
+use crate::values::{Mode, Name};
 
 /// A move that makes the nodes' loads more even.
 #[derive(Clone, Debug, PartialEq, Eq)]

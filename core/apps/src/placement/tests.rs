@@ -362,7 +362,7 @@ fn a_follower_with_a_database_has_replicas_where_its_leader_has_standbys() {
     let mut view = nodes(6).labelled(4, "big").labelled(5, "big").labelled(3, "big");
     view = view.with("db", |app| app.definition.place.need = vec!["big".parse().unwrap()]);
     view = view.with("shop", |app| {
-        let main = Database { path: "main.db".into(), copies: 2, keep: crate::words::Span(0) };
+        let main = Database { path: "main.db".into(), copies: 2, keep: crate::values::Span(0) };
         app.definition.database.insert(name("main"), main);
         app.definition.place.beside = vec![name("db")];
     });
@@ -376,7 +376,7 @@ fn a_database_without_a_primary_starts_where_an_in_sync_replica_is() {
     use crate::record::{Synced, encode};
 
     let mut view = nodes(6).with("shop", |app| {
-        let main = Database { path: "main.db".into(), copies: 2, keep: crate::words::Span(0) };
+        let main = Database { path: "main.db".into(), copies: 2, keep: crate::values::Span(0) };
         app.definition.database.insert(name("main"), main);
     });
     let members = [Id(node(4)), Id(node(5))];

@@ -3,11 +3,11 @@
 use alloc::vec::Vec;
 
 use super::Planner;
+use crate::definition::strategy::Strategy;
 use crate::record::update::Phase;
 use crate::record::{App, PROBATION, Report, State};
-use crate::strategy::Strategy;
 use crate::update::Trial;
-use crate::words::{Mode, Name};
+use crate::values::{Mode, Name};
 
 impl Planner<'_> {
     /// While a pool still has instances of a rejected version, returns the nodes that it keeps:

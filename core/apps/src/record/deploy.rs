@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::APPS;
 use crate::definition::Definition;
-use crate::words::{Id, Name};
+use crate::values::{Id, Name};
 
 /// One change of an application's definition. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -20,11 +20,11 @@ use super::deploy::Deploy;
 use super::stop::Stop;
 use super::{APPS, NODES, RESTORING, put};
 use crate::definition::Definition;
-use crate::ingress::HostName;
-use crate::ingress::certificate::Certificate;
-use crate::jobs::History;
-use crate::release::Releases;
-use crate::words::{Id, Name};
+use crate::definition::ingress::HostName;
+use crate::definition::ingress::certificate::Certificate;
+use crate::definition::jobs::History;
+use crate::definition::release::Releases;
+use crate::values::{Id, Name};
 
 /// The listeners of a node's ingress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,9 +18,9 @@ use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::put;
+use crate::definition::partition_data::Location;
 use crate::definition::{MAX_PARTITIONS, Partition};
-use crate::partition_data::Location;
-use crate::words::Id;
+use crate::values::Id;
 
 /// A parsed registry key of a ring, relative to the application's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -11,7 +11,7 @@ use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::APPS;
-use crate::words::Name;
+use crate::values::Name;
 
 /// How long a recorded stop may go on after the last moment that its lease is known to be valid, in
 /// milliseconds. Saving a lot of data is what most often delays the renewal of a lease.

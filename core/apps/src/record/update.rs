@@ -5,8 +5,8 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::Definition;
-use crate::strategy::Policy;
-use crate::words::{Id, Span};
+use crate::definition::strategy::Policy;
+use crate::values::{Id, Span};
 
 /// The last change of an application's definition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use super::update::Update;
 use super::{
     App, Card, CopyReport, FEATURES_SUFFIX, Key, NODES, Report, State, Synced, Table, put,
 };
-use crate::words::{Id, Mode, Name};
+use crate::values::{Id, Mode, Name};
 use crate::zone::Followed;
 
 /// A node's possibly stale copy of the application data in the registry.
@@ -93,7 +93,10 @@ impl View {
     /// Returns why `node` cannot mount volumes, if it has said so.
     #[must_use]
     pub fn volume_obstacle(&self, node: NodeId) -> Option<&str> {
-        self.features.get(&node)?.iter().find_map(|it| it.strip_prefix(crate::volumes::UNSUPPORTED))
+        self.features
+            .get(&node)?
+            .iter()
+            .find_map(|it| it.strip_prefix(crate::definition::volumes::UNSUPPORTED))
     }
 
     /// Returns the feature of `node` that begins with `prefix`.

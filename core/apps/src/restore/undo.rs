@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 
 use crate::definition::Definition;
+use crate::definition::release::undo::{Attempt, Companion, FEATURE, Obstacle, Stage};
 use crate::record::{App, View};
-use crate::release::undo::{Attempt, Companion, FEATURE, Obstacle, Stage};
-use crate::words::Name;
+use crate::values::Name;
 
 /// Returns why an attempt of `definition` could not be undone, if that is known before it begins.
 #[must_use]

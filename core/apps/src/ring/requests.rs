@@ -8,9 +8,9 @@ use super::{
     BATCH, MISMATCH_GRACE_MS, Partition, PartitionStage, ProgramState, RegistryRequest, Ring,
     RingContext, table,
 };
-use crate::partition_data::Location;
+use crate::definition::partition_data::Location;
 use crate::record::{Key, encode};
-use crate::words::Id;
+use crate::values::Id;
 
 impl Ring {
     /// Returns the next change to request from the registry.

@@ -12,7 +12,7 @@ use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::registry::Members;
 use crate::record::Table;
-use crate::words::Id;
+use crate::values::Id;
 
 /// Assigns each unowned partition to the eligible node with the fewest partitions, with ties broken
 /// by lowest index. Owners are indices into a list of nodes.
@@ -108,7 +108,7 @@ mod tests {
 
     use super::super::registry::RingKey;
     use super::*;
-    use crate::partition_data::{DirectoryId, Location};
+    use crate::definition::partition_data::{DirectoryId, Location};
     use crate::record::encode;
 
     fn ids(nodes: impl IntoIterator<Item = u8>) -> Vec<Id> {

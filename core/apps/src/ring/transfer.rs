@@ -1,4 +1,4 @@
-//! Gets the [directories](crate::partition_data) of the partitions that this node has claimed.
+//! Gets the [directories](crate::definition::partition_data) of the partitions that this node has claimed.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -7,7 +7,7 @@ use alloc::string::String;
 use quorate_machine::Time;
 
 use super::{Order, PartitionStage, ProgramState, Ring, RingContext};
-use crate::partition_data::{DirectoryId, Location, MAX_TRANSFERS, Progress, Source};
+use crate::definition::partition_data::{DirectoryId, Location, MAX_TRANSFERS, Progress, Source};
 
 /// Delay before a failed transfer is retried, in milliseconds. It doubles up to the second value.
 const RETRY_MS: (u64, u64) = (500, 8_000);

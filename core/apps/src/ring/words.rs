@@ -15,7 +15,7 @@ use core::fmt;
 use core::str::FromStr;
 
 use super::{MAX_PARTITIONS, Partition};
-use crate::words::Wrong;
+use crate::values::Wrong;
 
 /// Maximum length of a partition's note, in bytes.
 pub const MAX_WORD_BYTES: usize = 4_096;

@@ -7,10 +7,10 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::{certificate_owner, served_hosts};
-use crate::ingress::path::{PathPrefix, normalize};
-use crate::ingress::{Destination, HostName, PathRoute};
+use crate::definition::ingress::path::{PathPrefix, normalize};
+use crate::definition::ingress::{Destination, HostName, PathRoute};
 use crate::record::View;
-use crate::words::Name;
+use crate::values::Name;
 
 /// The rules of all applications.
 #[derive(Debug, Default)]

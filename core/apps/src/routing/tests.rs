@@ -1,7 +1,7 @@
 use alloc::string::String;
 
 use super::*;
-use crate::ingress::{Delivery, HostName};
+use crate::definition::ingress::{Delivery, HostName};
 use crate::record::{App, Key, encode};
 
 fn read(name: &str, settings: &str) -> Result<Definition, String> {

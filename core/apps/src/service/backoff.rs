@@ -3,7 +3,7 @@
 use alloc::format;
 use core::str::FromStr;
 
-use crate::words::{Span, Wrong};
+use crate::values::{Span, Wrong};
 
 /// The default pause, in milliseconds.
 pub(super) const DEFAULT_MS: u64 = 50;

@@ -24,7 +24,7 @@ use super::backoff::{self, Backoff};
 use super::breaker::Breaker;
 use super::catalog::{Catalog, Filter, Found};
 use super::{Instance, State};
-use crate::words::Name;
+use crate::values::Name;
 use crate::zone::ZoneId;
 
 /// Delay before trying again when no instance is available, in milliseconds.

@@ -17,7 +17,7 @@ use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Instance, read_key};
-use crate::words::Name;
+use crate::values::Name;
 
 /// A node's service catalogue. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
     use crate::record::encode;
     use crate::service::{Service, State, key};
-    use crate::words::Id;
+    use crate::values::Id;
 
     fn instance(tag: &str, state: State) -> Instance {
         let service = Service {

@@ -1,5 +1,5 @@
 //! The health of each service of a running program: the worst of the program's own health and of
-//! the [named checks](crate::checks) that list the service.
+//! the [named checks](crate::service::checks) that list the service.
 
 use alloc::format;
 use alloc::string::String;
@@ -8,14 +8,14 @@ use alloc::vec::Vec;
 use quorate_machine::sorted::SortedMap;
 
 use super::{Answers, State};
-use crate::checks::Checks;
-use crate::words::Name;
+use crate::service::checks::Checks;
+use crate::values::Name;
 
 /// The results of a program's checks that have `services`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServiceChecks {
-    /// At most [`MAX_CHECKS`](crate::checks::MAX_CHECKS), by name.
+    /// At most [`MAX_CHECKS`](crate::service::checks::MAX_CHECKS), by name.
     checks: SortedMap<Name, ServiceCheck>,
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Stack;
 use super::path::{below, is_within};
-use crate::words::Id;
+use crate::values::Id;
 
 mod question;
 mod review;

@@ -30,7 +30,7 @@ fn with(definition: Definition) -> View {
 #[test]
 fn stacks_share_inner_ports_but_not_published_ones() {
     let view = with(stack("blog", r#"{"image":"a","ports":["2222/tcp"]}"#, ""));
-    let check = |web, more| crate::change::check(&view, &stack("wiki", web, more));
+    let check = |web, more| crate::deploy::admission::check(&view, &stack("wiki", web, more));
     assert_eq!(check(r#"{"image":"a","ports":["2222/udp"]}"#, ""), Ok(()));
     let Wrong(why) = check(r#"{"image":"a","ports":["2222/tcp"]}"#, "").unwrap_err();
     assert!(why.contains("`blog` already has port 2222/tcp"), "{why}");
@@ -39,7 +39,10 @@ fn stacks_share_inner_ports_but_not_published_ones() {
     let listens = format!(r#"{apart}"tcp":[{{"listen":2222,"port":22}}],"#);
     assert!(check(r#"{"image":"a","tcp":[2222]}"#, &listens).is_err());
     let program = r#"{"name":"shop","run":["/a"],"http":{"port":80,"host":"shop.example"}}"#;
-    assert_eq!(crate::change::check(&view, &serde_json::from_str(program).unwrap()), Ok(()));
+    assert_eq!(
+        crate::deploy::admission::check(&view, &serde_json::from_str(program).unwrap()),
+        Ok(())
+    );
 }
 
 #[test]

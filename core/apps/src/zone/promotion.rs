@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
     use crate::record::{Key, View, encode};
-    use crate::words::Name;
+    use crate::values::Name;
     use crate::zone::ZoneId;
 
     fn replica(token: Option<u64>, transactions: u64) -> Followed {

@@ -16,7 +16,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::{SwitchoverRequest, Zone, ZoneId};
-use crate::words::{Id, Name};
+use crate::values::{Id, Name};
 
 /// For each database, the number of its last transaction and the checksum of its pages.
 pub type Positions = BTreeMap<Name, (u64, u64)>;

@@ -15,7 +15,7 @@ use quorate_machine::sorted::SortedSet;
 
 use super::proof::{Basis, Positions};
 use super::{Claim, Followed, SwitchoverRequest, Zone, ZoneAnnouncement};
-use crate::words::{Id, Name};
+use crate::values::{Id, Name};
 
 /// A primary zone that has confirmed nothing for this many milliseconds counts as unreachable.
 pub const SILENT_MS: u64 = 5_000;

@@ -57,7 +57,7 @@ use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, Gate, Zone, ZoneAnnouncement, ZoneId};
-use crate::words::{Name, Span, Wrong};
+use crate::values::{Name, Span, Wrong};
 
 /// Minimum and maximum [`Terms::ttl`]. With a shorter one, the remainder of a lease would be too
 /// short for a virtual IP's lifetime.

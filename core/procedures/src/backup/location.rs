@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_apps::snapshots::{Pruning, Snapshots, Stored};
+use quorate_apps::definition::snapshots::{Pruning, Snapshots, Stored};
 use quorate_repository::{Standing, expired};
 
 /// A repository with snapshots and their increments.

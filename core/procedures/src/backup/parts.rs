@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::fmt::Display;
 
 use bytes::Bytes;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_machine::NodeId;
 
 /// Number of rounds in which every replica of a running database is tried.

@@ -12,8 +12,8 @@ use core::mem;
 use core::ops::DerefMut;
 
 use bytes::Bytes;
-use quorate_apps::snapshots::{ChainSize, MAX_INCREMENT_BYTES, Snapshots};
-use quorate_apps::words::Name;
+use quorate_apps::definition::snapshots::{ChainSize, MAX_INCREMENT_BYTES, Snapshots};
+use quorate_apps::values::Name;
 use quorate_apps::zone::proof::Positions;
 
 /// Interval at which each loop looks for work.

@@ -1,9 +1,9 @@
 //! Decides whether this node may restore an application.
 
+use quorate_apps::data::replicas::better_node_for_restore;
 use quorate_apps::placement::explain;
 use quorate_apps::record::{App, State, View};
-use quorate_apps::replicas::better_node_for_restore;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_machine::NodeId;
 
 use crate::Refusal;

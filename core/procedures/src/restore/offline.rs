@@ -4,7 +4,7 @@
 //! in-sync set. The other replicas quarantine their files, and copy the new one.
 
 use quorate_apps::record::{Key, Synced, encode};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::registry::Fence;
 

@@ -3,9 +3,9 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use quorate_apps::data::replicas::Replicas;
 use quorate_apps::record::App;
-use quorate_apps::replicas::Replicas;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::Connection;
 use quorate_machine::NodeId;
 use quorate_supervisor::restore::RestoreTimes;

@@ -1,7 +1,7 @@
 //! Restores one application's definition and databases from a backup into a running cluster.
 
 use quorate_apps::record::App;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_cluster::client::Connection;
 
 use crate::lifecycle::{self, Action};

@@ -6,11 +6,11 @@
 
 use alloc::vec::Vec;
 
+use quorate_apps::data::replicas;
+use quorate_apps::definition::release::Releases;
 use quorate_apps::record::deployment::release_key;
 use quorate_apps::record::{App, Moved};
-use quorate_apps::release::Releases;
-use quorate_apps::replicas;
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_cluster::client::{ClusterError, Connection};
 
 use super::planning::{Plan, Target};

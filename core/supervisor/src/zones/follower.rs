@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use quorate_apps::definition::Definition;
 use quorate_apps::record::{App, Key, encode};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_apps::zone::proof::Basis;
 use quorate_apps::zone::standby::{Files, Standby};
 use quorate_apps::zone::witness::Vigil;

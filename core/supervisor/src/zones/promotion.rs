@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use quorate_apps::record::View;
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_apps::zone::promotion::{FAILOVER_MS, Facts, Obstacle, Owner, Plan, Progress};
 use quorate_apps::zone::proof::{Basis, Positions};
 use quorate_apps::zone::{Claim, Followed, SwitchoverRequest, Zone};

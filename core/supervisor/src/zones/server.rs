@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use quorate_apps::record::{App, Key, Synced, View, encode};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_apps::zone::proof::{Attestation, InSyncSet, MajorityRead, Positions};
 use quorate_apps::zone::witness::{Vigil, WitnessRequest};
 use quorate_apps::zone::{SwitchoverRequest, Zone, ZoneAnnouncement};

@@ -1,5 +1,5 @@
 //! Service discovery between zones. One node of each zone polls the others for the instances of the
-//! [shared](quorate_apps::federation) services, and registers them under its own lease.
+//! [shared](quorate_apps::definition::federation) services, and registers them under its own lease.
 //!
 //! They are then ordinary entries of the catalogue, so DNS, the Consul API, Prometheus and watches
 //! need nothing new. Forwarding queries would make every lookup depend on the link between the
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use quorate_apps::record::{App, encode};
 use quorate_apps::service::{Instance, Origin, key, read_key};
-use quorate_apps::words::Name;
+use quorate_apps::values::Name;
 use quorate_apps::zone::ZoneId;
 use quorate_cluster::cluster::Read;
 use quorate_machine::Time;

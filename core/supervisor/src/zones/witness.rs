@@ -5,9 +5,9 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use quorate_apps::federation::ZoneSettings;
+use quorate_apps::definition::federation::ZoneSettings;
 use quorate_apps::record::{App, View};
-use quorate_apps::words::{Id, Name};
+use quorate_apps::values::{Id, Name};
 use quorate_apps::zone::witness::{Due, Round, Terms, Vigil, Witness, WitnessRequest};
 use quorate_apps::zone::{Claim, Followed, Gate, Zone, ZoneAnnouncement, ZoneId};
 use quorate_machine::{NodeId, Time};

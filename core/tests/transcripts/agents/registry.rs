@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use quorate_core::apps::activation::Step;
-use quorate_core::apps::agent::{Agent, Command, Event, Office};
+use quorate_core::apps::lifecycle::agent::{Agent, Command, Event, Office};
 use quorate_core::apps::record::{Key, Report, encode};
 use quorate_core::apps::ring::registry::{self as ring, Write, Written};
 use quorate_core::apps::ring::words::{FromProgram, ToProgram};
 use quorate_core::apps::ring::{Order, RingInput};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::identity::Identity;
 
 use crate::brief::Brief;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 pub use quorate_access::{Denial, Permission, Resource, Rights};
 use quorate_access::{Principal, Trail, authorize, trail};
 use quorate_app_host::{APP_TOKEN_PREFIX, Apps};
-use quorate_core::apps::confinement::Grant;
+use quorate_core::apps::definition::confinement::Grant;
 use quorate_core::hash::Hash;
 use quorate_core::registry::kv::Keys;
 use quorate_runtime_tokio::Node;

@@ -38,7 +38,7 @@ use std::time::Duration;
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::placement::{Reason, awaits, explain};
 use quorate_core::apps::record::{App, View};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::procedures::lifecycle::{self, Action};
 use quorate_core::procedures::{Error, Refusal, ShortIds};

@@ -3,7 +3,7 @@
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::SecretError;
 use quorate_app_host::secrets::artifacts::{Artifact, ArtifactError, ArtifactStore, Writer};
-use quorate_core::apps::artifact::ENCRYPTION;
+use quorate_core::apps::program::artifact::ENCRYPTION;
 use quorate_runtime_tokio::node::cluster::Read;
 use quorate_secrets::{Sealed, Value};
 

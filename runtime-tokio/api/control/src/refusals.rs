@@ -1,6 +1,6 @@
 //! Converts cluster errors, including those with an unknown outcome, into exit codes and messages.
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::cluster::LOST_AFTER_MS;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::{self, Naming, RefusalKind, ShortIds};

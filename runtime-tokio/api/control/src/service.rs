@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_app_host::services::{Known, Services};
 use quorate_core::apps::service::catalog::{Catalog, Filter, Found};
 use quorate_core::apps::service::{Instance, Registration, key};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Item, Read};
 use tokio::time::timeout;
 

@@ -8,7 +8,7 @@ use quorate_app_host::registry::Registry;
 use quorate_app_host::zones::ZoneTicket;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::ZoneId;
 use quorate_core::apps::zone::witness::Terms;
 use quorate_core::procedures::zones::{self, Invitation};

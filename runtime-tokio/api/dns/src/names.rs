@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quorate_core::apps::service::Instance;
 use quorate_core::apps::service::catalog::{Catalog, Filter};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 /// The DNS zones for which this server is authoritative.
 const ZONES: [&str; 2] = ["quorate", "consul"];

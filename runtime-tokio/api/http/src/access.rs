@@ -18,7 +18,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use quorate_core::apps::words::Wrong;
+use quorate_core::apps::values::Wrong;
 use tracing::{Instrument, Span, info_span};
 
 use super::Front;

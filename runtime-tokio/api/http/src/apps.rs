@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Origin;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde::Deserialize;
 use serde_json::{Map, Value as Document};
 

@@ -17,7 +17,7 @@ use quorate_control::execute::execute;
 use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
 use quorate_control::protocol::{Failure, Reply, Request};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::task;
 use serde::Deserialize;
 use tokio::sync::mpsc;

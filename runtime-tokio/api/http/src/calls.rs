@@ -31,7 +31,7 @@ use quorate_core::apps::service::call::{
     AttemptOutcome, Call as Open, Caller, Next, Target, Then, Whom,
 };
 use quorate_core::apps::service::catalog::{Catalog, Filter};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::values::{Mode, Name};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::node::cluster::Read;

@@ -3,10 +3,10 @@
 //!
 //! Limits in bytes appear as `maxLength`, which counts characters and so admits more.
 
-use quorate_core::apps::backend::MAX_VARIABLES;
 use quorate_core::apps::definition::{
     MAX_COUNT, MAX_DATABASES, MAX_LISTED, MAX_PARTITIONS, MAX_SERVICES, MAX_WORDS, STANDBYS,
 };
+use quorate_core::apps::program::backend::MAX_VARIABLES;
 use quorate_core::apps::service::MAX_WORDS as MAX_TAGS;
 use quorate_core::node::secondary::declaration::MAX_NAME_BYTES as MAX_STORE_NAME_BYTES;
 use quorate_core::quorum::maintainers::MAX_MAINTAINERS;

@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router, middleware};
 use quorate_core::apps::service::catalog::{Catalog, Filter, Found};
 use quorate_core::apps::service::{Instance, host_of};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde_json::{Value as Document, json};
 
 use super::extract::LastSegment;

@@ -9,7 +9,7 @@ use axum::extract::OriginalUri;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::Response;
 use quorate_core::apps::service::backoff::Backoff;
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 
 use super::Front;
 use super::access::{Caller, confined};

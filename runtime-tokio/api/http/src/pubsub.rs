@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_app_host::events::Listener;
 use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Selector, Subject};
-use quorate_core::apps::words::{Name, Wrong};
+use quorate_core::apps::values::{Name, Wrong};
 use quorate_runtime_tokio::task;
 use serde_json::Value as Document;
 use tokio::time::sleep;

@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use quorate_app_host::services::prometheus::targets;
 use quorate_core::apps::service::Registration;
 use quorate_core::apps::service::catalog::Filter;
-use quorate_core::apps::words::{Name, Ready};
+use quorate_core::apps::values::{Name, Ready};
 use serde_json::{Value as Document, json};
 
 use super::access::Caller;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde::Deserialize;
 use serde_json::Value as Document;
 use tokio::time::timeout;

@@ -20,8 +20,8 @@ use instant_acme::{
 };
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::{SecretError, Secrets};
-use quorate_core::apps::ingress::HostName;
-use quorate_core::apps::ingress::certificate::{Certificate, RenewalInformation};
+use quorate_core::apps::definition::ingress::HostName;
+use quorate_core::apps::definition::ingress::certificate::{Certificate, RenewalInformation};
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;

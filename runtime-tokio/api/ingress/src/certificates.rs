@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::{Known, Secrets};
-use quorate_core::apps::ingress::HostName;
-use quorate_core::apps::ingress::certificate::{
+use quorate_core::apps::definition::ingress::HostName;
+use quorate_core::apps::definition::ingress::certificate::{
     CLAIM_MS, Certificate, RenewalInformation, is_current,
 };
 use quorate_core::apps::record::View;

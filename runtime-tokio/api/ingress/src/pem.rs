@@ -5,7 +5,7 @@ use std::sync::Arc;
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode, Reader, SliceReader, Tag, Tagged};
 use instant_acme::CertificateIdentifier;
-use quorate_core::apps::ingress::HostName;
+use quorate_core::apps::definition::ingress::HostName;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;

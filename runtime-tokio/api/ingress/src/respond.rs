@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use hyper::header::{self, HeaderValue};
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version, upgrade};
-use quorate_core::apps::ingress::HostName;
+use quorate_core::apps::definition::ingress::HostName;
 use quorate_core::apps::routing::table::Rule;
 
 use crate::access::Visit;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_core::apps::ingress::Destination;
+use quorate_core::apps::definition::ingress::Destination;
 use quorate_core::apps::record::deployment::{IngressNode, ingress_key};
 use quorate_core::apps::record::{View, encode};
 use quorate_core::machine::NodeId;

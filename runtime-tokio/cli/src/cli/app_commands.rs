@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use quorate_core::apps::window::Window;
-use quorate_core::apps::words::{Label, Name};
+use quorate_core::apps::definition::window::Window;
+use quorate_core::apps::values::{Label, Name};
 
 use super::app::volume::{VolumeCommand, absolute};
 use super::app::{

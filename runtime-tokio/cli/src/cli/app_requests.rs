@@ -6,7 +6,7 @@ use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 /// Timeout for each of an application request's operations on the cluster, in milliseconds.
 const APP_TIMEOUT_MS: u64 = 5_000;

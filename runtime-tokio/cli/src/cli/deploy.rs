@@ -15,7 +15,7 @@ use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use tokio::time::{Instant, sleep};
 
 use super::app::artifact::Packed;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use clap::Subcommand;
 use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Subject};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::input::value_or_stdin;
 use super::output::{Output, Show};

@@ -7,7 +7,7 @@ use clap::{ArgGroup, Subcommand};
 use quorate_control::protocol::Failure;
 use quorate_control::protocol::app::AppAsk;
 use quorate_control::protocol::deploy::ServiceAsk;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::app::volume::absolute;
 use super::app::{exec, parse_point_in_time};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::remote::ssh::Destination;
 

@@ -11,7 +11,7 @@ use quorate_control::protocol::cluster::{Answer, Ask, ReadDoc};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_core::apps::record::APPS;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use tokio::time::timeout;
 
 use super::args::Command;

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use quorate_app_host::services::prometheus::host_and_port;
 use quorate_core::apps::service::Registration;
 use quorate_core::apps::service::catalog::Filter;
-use quorate_core::apps::words::{Name, Ready, Span};
+use quorate_core::apps::values::{Name, Ready, Span};
 
 use super::output::{Output, OutputKind, Show};
 use super::text::{column, line};

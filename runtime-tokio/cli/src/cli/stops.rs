@@ -9,7 +9,7 @@ use clap::Args;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, StopDoc, StopState};
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use tokio::time::{Instant, sleep};
 
 use super::app::print::plain;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 use quorate_core::apps::zone::witness::Terms;
 
 use super::app::{AppName, definition};

@@ -1,4 +1,4 @@
-//! Virtual IPs: the host of the [`holding`](quorate_core::apps::holding) state machine.
+//! Virtual IPs: the host of the [`holding`](quorate_core::apps::lifecycle::virtual_ip) state machine.
 //!
 //! `system` makes the requests to the kernel. `wire` exchanges packets with the other machines on
 //! the link, and `frames` encodes them.
@@ -20,10 +20,10 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::errno::Errno;
-use quorate_core::apps::address::Address;
-use quorate_core::apps::agent;
-use quorate_core::apps::holding::{Command, Event, Holding, Seen};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::address::Address;
+use quorate_core::apps::lifecycle::agent;
+use quorate_core::apps::lifecycle::virtual_ip::{Command, Event, Holding, Seen};
+use quorate_core::apps::values::Name;
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time, WallTime};
 use quorate_platform::clock::boot_ns;
 use quorate_runtime_tokio::task;

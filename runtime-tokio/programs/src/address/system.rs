@@ -15,8 +15,8 @@ use nix::sys::socket::{
     AddressFamily, LinkAddr, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto,
     socket,
 };
-use quorate_core::apps::address::{Address, Ip};
-use quorate_core::apps::holding::Seen;
+use quorate_core::apps::definition::address::{Address, Ip};
+use quorate_core::apps::lifecycle::virtual_ip::Seen;
 use tracing::warn;
 
 use crate::interfaces::ip;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_core::apps::address::Address;
-use quorate_core::apps::agent::Command;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::address::Address;
+use quorate_core::apps::lifecycle::agent::Command;
+use quorate_core::apps::values::Name;
 use tokio::sync::{mpsc, watch};
 
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_core::apps::artifact::{is_disposable, is_placeholder};
+use quorate_core::apps::program::artifact::{is_disposable, is_placeholder};
 use quorate_database::{evict_part, is_unreadable};
 
 /// The size of every piece but a file's last, and the bytes after which a step ends.

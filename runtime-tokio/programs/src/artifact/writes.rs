@@ -9,9 +9,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use quorate_core::apps::agent::Command;
-use quorate_core::apps::artifact::{is_disposable, is_placeholder};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::lifecycle::agent::Command;
+use quorate_core::apps::program::artifact::{is_disposable, is_placeholder};
+use quorate_core::apps::values::Name;
 use quorate_core::replication::quarantine::{Added, MAX_ARTIFACTS, select_pruned};
 use quorate_runtime_tokio::host::wall;
 use tokio::sync::mpsc;

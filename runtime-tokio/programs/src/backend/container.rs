@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use quorate_core::apps::backend::{Device, Port};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::process::Limits;
 use quorate_core::apps::image::unpinned;
-use quorate_core::apps::process::Limits;
+use quorate_core::apps::program::backend::{Device, Port};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_core::apps::backend::Mount;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::backend::Mount;
 use serde_json::{Value as Json, json};
 
 use super::Variables;

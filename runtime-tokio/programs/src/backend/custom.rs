@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use nix::unistd::{AccessFlags, access};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::process::Commands;
-use quorate_core::apps::words::Span;
+use quorate_core::apps::definition::process::Commands;
+use quorate_core::apps::values::Span;
 use quorate_platform::process::own_executable;
 use tokio::time::sleep;
 

@@ -1,5 +1,5 @@
 //! The record of the containers that an application has on this machine, which outlive its program so that
-//! a restart [keeps](quorate_core::apps::backend::retention) them.
+//! a restart [keeps](quorate_core::apps::program::backend::retention) them.
 //!
 //! The record's file is locked while a proxy runs the containers, and while they are removed. It is empty if
 //! there are none.

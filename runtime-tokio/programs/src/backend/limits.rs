@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::apps::process::Limits;
+use quorate_core::apps::definition::process::Limits;
 
 /// The child cgroup to which the node's processes move, because a cgroup that has processes cannot
 /// pass controllers on.

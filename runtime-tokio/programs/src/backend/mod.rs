@@ -60,10 +60,10 @@ use std::process::{Command, ExitCode};
 use nix::sys::signal::Signal;
 use nix::unistd::{dup2_stdin, getppid};
 use quorate_core::apps::activation::stop::EXTENSION_FACTOR;
-use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::backend::Backend;
 use quorate_core::apps::stack::Stack;
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 use quorate_platform::process::{set_name, signal_on_parent_death};
 use quorate_platform::users::{self, Account};
 use serde::{Deserialize, Serialize};
@@ -260,7 +260,7 @@ pub async fn remove_kept(
 
 /// Looks up a user of this machine by name or ID. An application's own user is created at its first use.
 pub fn find_user(name: &str) -> Result<Account, UserError> {
-    if let Some(id) = quorate_core::apps::own_user::id_of(name) {
+    if let Some(id) = quorate_core::apps::program::own_user::id_of(name) {
         return provide_user(name, id);
     }
     let user = users::find(name).map_err(|error| UserError::Lookup(name.to_owned(), error))?;

@@ -4,8 +4,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use quorate_core::apps::container_user;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::container_user;
 use quorate_core::machine::NodeId;
 use serde_json::json;
 use tokio::time::timeout;

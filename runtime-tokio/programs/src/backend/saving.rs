@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use nix::unistd::Pid;
 use quorate_core::apps::activation::stop::saving::{Activity, Counters, Observer, SAMPLE_MS};
-use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::backend::Backend;
 use quorate_platform::process::descendants;
 use tokio::time::sleep;
 

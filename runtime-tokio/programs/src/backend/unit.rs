@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::secrets::SecretName;
+use quorate_core::apps::program::secrets::SecretName;
 use quorate_platform::users;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate_core::apps::process::Limits;
+use quorate_core::apps::definition::process::Limits;
 use tokio::time::sleep;
 
 use crate::backend::limits::{self, LimitsError};

@@ -57,7 +57,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
-use quorate_core::apps::process::{Limits, StopSignal};
+use quorate_core::apps::definition::process::{Limits, StopSignal};
 use quorate_platform::clock::boot_ns;
 use quorate_platform::fs::Entry;
 use quorate_platform::limits::close_inherited_files;

@@ -13,7 +13,7 @@ use std::process::Command;
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access, geteuid};
-use quorate_core::apps::own_user;
+use quorate_core::apps::program::own_user;
 use quorate_platform::fs::{self, File};
 use quorate_platform::users;
 use serde::{Deserialize, Serialize};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use quorate_core::apps::deploy::image_retention::PENDING_MS;
 use quorate_core::apps::image::digest;
-use quorate_core::apps::image_retention::PENDING_MS;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::task::spawn_blocking;

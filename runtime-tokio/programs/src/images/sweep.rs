@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::apps::image_retention::{self, names_to_remove};
+use quorate_core::apps::deploy::image_retention::{self, names_to_remove};
 use quorate_core::procedures::Registry;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::sleep;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_core::apps::ingress::published::{Origin, PUBLIC_CLIENT, PublishedPort};
+use quorate_core::apps::definition::ingress::published::{Origin, PUBLIC_CLIENT, PublishedPort};
 use quorate_runtime_tokio::net::with_backlog;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};

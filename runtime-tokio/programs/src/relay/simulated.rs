@@ -14,7 +14,7 @@ pub(super) async fn connect_from(_: IpAddr, to: SocketAddr) -> io::Result<TcpStr
 }
 
 pub mod published {
-    use quorate_core::apps::ingress::published::PublishedPort;
+    use quorate_core::apps::definition::ingress::published::PublishedPort;
 
     use super::{IpAddr, SocketAddr, TcpStream, io};
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::confinement::Grant;
 use quorate_core::apps::record::{Report, View};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::Gate;
 use quorate_core::supervisor::protocol::Met;
 use quorate_core::supervisor::zones::endpoints;

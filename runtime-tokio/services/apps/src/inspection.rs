@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::geteuid;
-use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::image::pinned_id;
-use quorate_core::apps::own_user;
+use quorate_core::apps::lifecycle::agent::Command;
+use quorate_core::apps::program::own_user;
 use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_platform::{fs, users};

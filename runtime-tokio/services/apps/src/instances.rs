@@ -18,11 +18,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::apps::definition::ingress::Destination;
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition, MAX_WORDS_BYTES};
 use quorate_core::apps::image::Presence;
-use quorate_core::apps::ingress::Destination;
 use quorate_core::apps::record::{APPS, View, encode};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_programs::images::Need;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::jobs::{Job, Outcome};
-use quorate_core::apps::release::undo::Companion;
-use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::jobs::{Job, Outcome};
+use quorate_core::apps::definition::release::undo::Companion;
+use quorate_core::apps::definition::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS};
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::jobs::{Worker, schedule};
 #[doc(hidden)]
 pub use quorate_core::procedures::release::release_version;

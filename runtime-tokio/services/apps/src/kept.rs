@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_core::apps::backend::retention::{has_run_elsewhere, keeps_containers};
+use quorate_core::apps::program::backend::retention::{has_run_elsewhere, keeps_containers};
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_programs::backend::kept::{self, Kept, Record};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::apps::record::Report;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::Time;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_replica_host::databases::Database;

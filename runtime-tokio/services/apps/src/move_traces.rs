@@ -7,10 +7,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::apps::activation::Step;
-use quorate_core::apps::agent;
+use quorate_core::apps::lifecycle::agent;
+use quorate_core::apps::placement::timeline::{Move, MoveKind};
 use quorate_core::apps::record::State;
-use quorate_core::apps::timeline::{Move, MoveKind};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::local::Operation;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use quorate_core::apps::artifact::expand;
+use quorate_core::apps::program::artifact::expand;
 use quorate_core::replication::local::Lag;
 use quorate_programs::backend::stack::Snapshot;
 use quorate_programs::backend::{self};

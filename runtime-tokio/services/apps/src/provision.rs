@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use nix::unistd::geteuid;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::secrets::SecretName;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::program::secrets::SecretName;
+use quorate_core::apps::values::Name;
 use quorate_platform::users;
 use quorate_programs::artifact::checksums::Checksums;
 use quorate_programs::artifact::{Census, writes};

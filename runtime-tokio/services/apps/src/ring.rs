@@ -13,10 +13,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_core::apps::agent::Command;
+use quorate_core::apps::lifecycle::agent::Command;
 use quorate_core::apps::ring::words::{FromProgram, MAX_WORD_BYTES, ToProgram};
 use quorate_core::apps::ring::{MAX_PARTITIONS, RingInput};
-use quorate_core::apps::words::{Name, Ready};
+use quorate_core::apps::values::{Name, Ready};
 use quorate_platform::socket::ShortPath;
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::activation::stop::Progress;
-use quorate_core::apps::agent;
+use quorate_core::apps::data::replicas::may_extract;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::lifecycle::agent;
 use quorate_core::apps::record::State;
-use quorate_core::apps::replicas::may_extract;
 use quorate_core::apps::ring::Order;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::client::Response;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId};

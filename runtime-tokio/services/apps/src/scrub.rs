@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_core::apps::data::replicas::may_extract;
 use quorate_core::apps::record::{App, State};
-use quorate_core::apps::replicas::may_extract;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_replica_host::databases::damage::{Damage, DamageReporter};
 use quorate_replica_host::databases::scrub::{ClosedReplica, DatabasePart, Progress};
 use quorate_replica_host::databases::{directories, path_of};

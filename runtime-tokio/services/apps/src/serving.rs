@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::jobs::Job;
+use quorate_core::apps::definition::jobs::Job;
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::{NodeId, bug};
 use quorate_runtime_tokio::{Node, task};
 use tokio::sync::watch;

@@ -1,10 +1,13 @@
 //! Which applications this node's platform and version can run.
 
-use quorate_core::apps::backend::Backend;
+use quorate_core::apps::data::commit_gate;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::confinement;
+use quorate_core::apps::definition::volumes;
+use quorate_core::apps::program::backend::Backend;
+use quorate_core::apps::program::own_user;
 use quorate_core::apps::record::{FEATURES, encode, features_key};
-use quorate_core::apps::{commit_gate, deploy, stack, volumes};
-use quorate_core::apps::{confinement, own_user};
+use quorate_core::apps::{deploy, stack};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
 
@@ -12,9 +15,9 @@ use quorate_runtime_tokio::node::presence::EphemeralKeys;
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     let mut features = Vec::from(FEATURES.map(str::to_owned));
     features.extend([stack::plan::FEATURE, volumes::FILE_REPLIES].map(str::to_owned));
-    features.push(quorate_core::apps::artifact::ENCRYPTION.to_owned());
-    features.push(quorate_core::apps::release::undo::FEATURE.to_owned());
-    features.push(quorate_core::apps::sealed_env::FEATURE.to_owned());
+    features.push(quorate_core::apps::program::artifact::ENCRYPTION.to_owned());
+    features.push(quorate_core::apps::definition::release::undo::FEATURE.to_owned());
+    features.push(quorate_core::apps::definition::sealed_env::FEATURE.to_owned());
     features.extend([confinement::FEATURE, own_user::FEATURE].map(str::to_owned));
     features.extend(quorate_programs::own_user::is_offered().then(|| own_user::CREATES.to_owned()));
     // A simulation must not depend on the machine that runs it.

@@ -1,4 +1,4 @@
-//! Keeps this node's [timeline](quorate_core::apps::timeline) of moves: feeds it the registry's
+//! Keeps this node's [timeline](quorate_core::apps::placement::timeline) of moves: feeds it the registry's
 //! changes, and merges the timelines of other cluster members into it. Every member does this,
 //! whether or not it runs applications. Nothing is written to disk.
 
@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::agent::Entry;
+use quorate_core::apps::lifecycle::agent::Entry;
+use quorate_core::apps::placement::timeline::{MAX_MOVES, Move, Timeline, Totals};
 use quorate_core::apps::record::{APPS, Key, View, encode};
-use quorate_core::apps::timeline::{MAX_MOVES, Move, Timeline, Totals};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::membership::State;

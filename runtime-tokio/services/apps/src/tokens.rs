@@ -1,11 +1,11 @@
-//! The programs' [access tokens](quorate_core::apps::confinement). Each is valid on this
+//! The programs' [access tokens](quorate_core::apps::definition::confinement). Each is valid on this
 //! node until its program has stopped.
 
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_core::apps::confinement::Grant;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::confinement::Grant;
+use quorate_core::apps::values::Name;
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::host::secret;

@@ -1,8 +1,8 @@
 //! The host of the [undo of a release command](quorate_core::procedures::undo).
 
+use quorate_core::apps::definition::release::undo::Stage;
 use quorate_core::apps::record::View;
-use quorate_core::apps::release::undo::Stage;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::procedures::undo::{self, Parts};
 use quorate_core::replication::local::Operation;

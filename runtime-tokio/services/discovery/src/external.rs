@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_core::apps::definition::Check;
 use quorate_core::apps::record::encode;
 use quorate_core::apps::service::{Answers, Registration, State, key};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_programs::probe::Probe;
 use quorate_runtime_tokio::Node;

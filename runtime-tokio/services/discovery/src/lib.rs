@@ -32,7 +32,7 @@ use std::time::Duration;
 use quorate_core::apps::record::encode;
 use quorate_core::apps::service::catalog::Catalog;
 use quorate_core::apps::service::{Instance, Origin, Registration, SERVICES, State, host_of, key};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::procedures::Registry;
 use quorate_core::supervisor::PRESENCE_TTL_MS;
 use quorate_replica_host::zones::open_tunnel;

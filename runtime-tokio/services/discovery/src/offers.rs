@@ -9,7 +9,7 @@ use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::service::health::ServiceChecks;
 use quorate_core::apps::service::{Answers, Instance, State, id_of, key};
 use quorate_core::apps::update::is_withheld;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;

@@ -31,7 +31,7 @@ use quorate_core::apps::event::{
     ANNOUNCED, Event, EventCursor, FeedItem, Interest, MAX_VALUE_BYTES, Pattern, PublishedSubjects,
     Recent, Selector, Subject, WantedSubjects,
 };
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::ZoneId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::providers;

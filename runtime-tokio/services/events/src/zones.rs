@@ -1,4 +1,4 @@
-//! Events between [zones](quorate_core::apps::federation). Each member of a cluster subscribes to the
+//! Events between [zones](quorate_core::apps::definition::federation). Each member of a cluster subscribes to the
 //! shared subjects on one endpoint of every other zone, and resumes there like any other subscriber.
 
 use std::io;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use quorate_core::apps::event::{Event, EventCursor, FeedItem, RelayedEvents, Selector};
 use quorate_core::apps::record::{APPS, Key, View};
-use quorate_core::apps::sharing::{EventImport, EventRequest};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::{Gate, ZoneId};
+use quorate_core::apps::zone_events::{EventImport, EventRequest};
 use quorate_core::machine::bug;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::net::messages::{Trailing, read_message, write_messages};

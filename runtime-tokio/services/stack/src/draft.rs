@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_apps::definition::{Definition, MAX_LIMIT_MS};
 use quorate_apps::stack::plan::{self, Plan};
 use quorate_apps::stack::{Service, Stack, VOLUME, secret_name};
-use quorate_apps::words::{Name, Span};
+use quorate_apps::values::{Name, Span};
 use serde_json::{Value as Json, json};
 
 use crate::earlier::Earlier;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_apps::ingress::published::PublishedPort;
+use quorate_apps::definition::ingress::published::PublishedPort;
 use serde_json::Value as Json;
 
 use crate::model::{entries, items, services, text};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use quorate_apps::ingress::published::PublishedPort;
+use quorate_apps::definition::ingress::published::PublishedPort;
 use quorate_apps::stack::delivery::Permissions;
 use quorate_apps::stack::plan::variables::Variables;
 use serde::{Deserialize, Serialize};

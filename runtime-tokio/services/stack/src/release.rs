@@ -1,6 +1,6 @@
 //! Finds the services that run beside a project's release command.
 
-use quorate_apps::release::undo::Companion;
+use quorate_apps::definition::release::undo::Companion;
 
 use crate::Project;
 use crate::model::{dependencies, entries};

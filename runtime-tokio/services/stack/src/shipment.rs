@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_apps::artifact::is_placeholder;
+use quorate_apps::program::artifact::is_placeholder;
 use quorate_apps::stack::delivery::COMPANIONS;
 use quorate_apps::stack::plan::{Question, Topic};
 

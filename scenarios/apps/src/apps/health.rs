@@ -5,7 +5,7 @@
 //! ready instance.
 
 use quorate_core::apps::definition::Check;
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, ms, scenarios};
 

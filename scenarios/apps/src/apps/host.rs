@@ -5,7 +5,7 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{PLACER, Report, State};
 use quorate_core::apps::service::{Instance, State as Health, id_of, key};
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::cluster::Guard;
 use quorate_core::hooks::PARTING_PERCENT;
 use quorate_core::machine::sorted::SortedMap;

@@ -1,7 +1,7 @@
 //! Wraps a node's agent for the simulator, adding the host's poll timer. As in production, the
 //! agent receives a tick only at its own deadline.
 
-use quorate_core::apps::agent::{Agent, Command, Event};
+use quorate_core::apps::lifecycle::agent::{Agent, Command, Event};
 use quorate_core::machine::{Cx, Effects, Events, Input, Machine, Never, Time, earliest};
 
 /// Interval at which a host polls the registry.

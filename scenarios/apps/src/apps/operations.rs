@@ -1,9 +1,9 @@
 //! Operator actions, and faults other than those that the simulator injects.
 
-use quorate_core::apps::agent::Command;
+use quorate_core::apps::definition::window::Window;
+use quorate_core::apps::lifecycle::agent::Command;
 use quorate_core::apps::record::{App, Card, Key, Moved, View as Records, encode};
-use quorate_core::apps::window::Window;
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_sim::{HostCx, SimTime, System as _, ms};
 use serde::{Deserialize, Serialize};
 

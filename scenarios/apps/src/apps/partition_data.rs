@@ -4,7 +4,9 @@
 //! Property: a program finds its predecessor's last write. With `discard_after` it may find an empty
 //! directory instead, but never an older state.
 
-use quorate_core::apps::partition_data::{DirectoryId, PartitionData, Progress, Source};
+use quorate_core::apps::definition::partition_data::{
+    DirectoryId, PartitionData, Progress, Source,
+};
 use quorate_core::apps::record::{Key, View as Records};
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::{Partition, RingInput};

@@ -7,7 +7,7 @@
 use quorate_core::apps::definition::Constraints;
 use quorate_core::apps::placement::awaits;
 use quorate_core::apps::record::{App, Card, View as Records};
-use quorate_core::apps::words::{Id, Label, Mode, Name};
+use quorate_core::apps::values::{Id, Label, Mode, Name};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::trial::Named;
 use quorate_sim::{

@@ -1,6 +1,6 @@
 //! The cluster's registry without the consensus log: commands are applied immediately.
 
-use quorate_core::apps::agent::Entry;
+use quorate_core::apps::lifecycle::agent::Entry;
 use quorate_core::apps::ring::registry::{Write, Written};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{

@@ -9,12 +9,12 @@
 //! registry records for its node. At the end, ownership matches the placement table, and the nodes'
 //! partition counts differ by at most one.
 
-use quorate_core::apps::partition_data::PartitionData;
+use quorate_core::apps::definition::partition_data::PartitionData;
 use quorate_core::apps::record::{Key, Table, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat, Write};
 use quorate_core::apps::ring::words::{FromProgram, ToProgram};
 use quorate_core::apps::ring::{Order, Partition, RingInput};
-use quorate_core::apps::words::{Id, Span as Duration};
+use quorate_core::apps::values::{Id, Span as Duration};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::Fence;
 use quorate_sim::trial::Named;

@@ -5,10 +5,10 @@
 //! end, the services are those of the last good version.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::strategy::Policy;
 use quorate_core::apps::record::update::{Phase, Update};
 use quorate_core::apps::record::{App, Key, encode};
 use quorate_core::apps::stack::{Service, Stack, VOLUME};
-use quorate_core::apps::strategy::Policy;
 use quorate_core::apps::update::{self, Trial};
 use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, ms, scenarios};

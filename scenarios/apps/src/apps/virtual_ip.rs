@@ -9,7 +9,9 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::apps::holding::{Command as Order, Event as Asked, Holding, LATE_MS, Seen};
+use quorate_core::apps::lifecycle::virtual_ip::{
+    Command as Order, Event as Asked, Holding, LATE_MS, Seen,
+};
 use quorate_core::machine::{Events, Input, Machine, WallTime};
 
 use super::host::Host;

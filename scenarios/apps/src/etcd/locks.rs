@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::mem::discriminant;
 
 use bytes::Bytes;
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::cluster::{Error, Request};
 use quorate_core::etcd::api::KeyEvent;
 use quorate_core::registry::{Candidate, Command, Holder, Item, NameView, SteppingDown};

@@ -6,7 +6,7 @@ use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::record::App;
 use quorate_core::apps::restore::consent::{Afterwards, Destination, admit_app};
 use quorate_core::apps::restore::{Target, plan, replacements};
-use quorate_core::apps::words::{Id, Span};
+use quorate_core::apps::values::{Id, Span};
 use quorate_sim::{Rng, require};
 
 use super::Mark;

@@ -11,7 +11,7 @@ use quorate_core::apps::record::encode;
 use quorate_core::apps::service::call::{AttemptOutcome, Call, Caller, Next, Then, Whom};
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::service::{Instance, Service, State};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;

@@ -5,7 +5,7 @@
 //! - An operator's decision to keep the application outranks a handover or election in progress.
 //! - A former primary's database is overwritten only if the new primary has all of it.
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::witness::{Terms, Witness};
 use quorate_core::apps::zone::{Claim, Inquiry, Zone, ZoneId};
 use quorate_core::machine::Time;

@@ -1,7 +1,7 @@
 //! Settings that are valid alone, but conflict with another one or with the registry.
 
-use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::admission;
 use quorate_core::apps::record::{View, encode};
 use quorate_sim::{Rng, ensure};
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ fn apply(view: &View, settings: &str) -> Result<(), String> {
     definition.add_archive();
     definition
         .check()
-        .and_then(|()| change::check(view, &definition))
+        .and_then(|()| admission::check(view, &definition))
         .map_err(|why| why.to_string())
 }
 

@@ -3,10 +3,10 @@
 //! defaults; it survives a serialization round trip; and a change restarts the program exactly when
 //! it affects the program.
 
-use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::backend::Backend;
 use quorate_core::apps::record::{View, encode};
-use quorate_core::apps::words::{Mode, Name, Ready};
+use quorate_core::apps::values::{Mode, Name, Ready};
 use quorate_sim::Rng;
 
 use super::{Mark, check_equal};

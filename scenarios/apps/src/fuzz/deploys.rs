@@ -1,8 +1,8 @@
 //! The parts of a deploy that depend on outside services: certificates, images and requests.
 
+use quorate_core::apps::definition::ingress::Delivery;
+use quorate_core::apps::definition::ingress::certificate::{CLAIM_MS, Certificate, is_current};
 use quorate_core::apps::image::{Presence, Source, reference, source};
-use quorate_core::apps::ingress::Delivery;
-use quorate_core::apps::ingress::certificate::{CLAIM_MS, Certificate, is_current};
 use quorate_sim::{Rng, ensure};
 
 use super::generators::node;

@@ -1,17 +1,17 @@
 //! Fuzzes the small text formats that operators and programs write. Properties: each parses as
 //! documented and survives a round trip.
 
-use quorate_core::apps::backend::{Mount, Port};
-use quorate_core::apps::partition_data::DirectoryId;
-use quorate_core::apps::process::{Cpu, Memory};
+use quorate_core::apps::definition::partition_data::DirectoryId;
+use quorate_core::apps::definition::process::{Cpu, Memory};
+use quorate_core::apps::definition::window::Window;
+use quorate_core::apps::program::backend::{Mount, Port};
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::partition;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::FromProgram;
 use quorate_core::apps::service::backoff::Backoff;
 use quorate_core::apps::service::{Answers, Registration, State, host_of};
-use quorate_core::apps::window::Window;
-use quorate_core::apps::words::{Label, Name, Ready, Span};
+use quorate_core::apps::values::{Label, Name, Ready, Span};
 use quorate_core::apps::zone::witness::Terms;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_sim::Rng;

@@ -1,8 +1,8 @@
 //! Random generators that several fuzzing cases share.
 
-use quorate_core::apps::agent::Entry;
+use quorate_core::apps::lifecycle::agent::Entry;
 use quorate_core::apps::record::{Key, Report, State, encode};
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use quorate_core::apps::zone::witness::{Terms, Witness};
 use quorate_core::apps::zone::{Claim, SwitchoverRequest, Zone, ZoneId};
 use quorate_core::machine::NodeId;

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::change;
+use quorate_core::apps::definition::files::ARCHIVE;
 use quorate_core::apps::definition::{Database, Definition};
-use quorate_core::apps::files::ARCHIVE;
+use quorate_core::apps::deploy::admission;
 use quorate_core::apps::record::{FEATURES, Key, View, encode, features_key};
-use quorate_core::apps::words::{Mode, Span};
+use quorate_core::apps::values::{Mode, Span};
 use quorate_sim::generate::{Path, Vocabulary, generate};
 use quorate_sim::{Rng, ensure, violated};
 use serde_json::{Value, json};
@@ -127,7 +127,7 @@ fn apply(view: &mut View, file: &Value, rng: &mut Rng, mark: Mark<'_>) -> Result
         return Ok(false);
     };
     definition.add_archive();
-    if definition.check().and_then(|()| change::check(view, &definition)).is_err() {
+    if definition.check().and_then(|()| admission::check(view, &definition)).is_err() {
         return Ok(false);
     }
     if let Some(before) = view.app(&definition.name).map(|it| &it.definition) {

@@ -8,12 +8,12 @@
 //! - A named health check restarts the program at its second failure in a row, unless its dependency fails.
 
 use quorate_core::apps::activation::Step;
-use quorate_core::apps::agent::{Agent, Command, Event, Office};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::duty::FIRST;
-use quorate_core::apps::hooks::{Hook, Hooks, Invocation};
+use quorate_core::apps::definition::hooks::{Hook, Hooks, Invocation};
+use quorate_core::apps::lifecycle::agent::{Agent, Command, Event, Office};
+use quorate_core::apps::lifecycle::desired_state::FIRST;
 use quorate_core::apps::record::{App, Card, Key, Report, State, Table};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time, WallTime};
 use quorate_sim::{Rng, ensure, require};
 

@@ -1,6 +1,6 @@
 //! A job's schedule over a month, while its primary fails and clocks are set back.
 
-use quorate_core::apps::jobs::{History, Job, Outcome};
+use quorate_core::apps::definition::jobs::{History, Job, Outcome};
 use quorate_sim::{Rng, require};
 use serde_json::json;
 

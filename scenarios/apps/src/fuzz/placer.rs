@@ -10,11 +10,11 @@ mod reference;
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::agent::{Agent, Command, Entry, Event};
+use quorate_core::apps::lifecycle::agent::{Agent, Command, Entry, Event};
 use quorate_core::apps::placement::rebalance::rebalance;
 use quorate_core::apps::placement::{Allowance, awaits, explain};
 use quorate_core::apps::record::{Key, Table, View};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime, earliest};
 use quorate_sim::Rng;

@@ -5,12 +5,12 @@
 //! alone. An unreadable value counts as absent, except that an application retains its previous
 //! record. Deleted keys leave no state. A zone fails over to its most advanced complete replica.
 
-use quorate_core::apps::confinement::Grant;
+use quorate_core::apps::definition::confinement::Grant;
 use quorate_core::apps::definition::{Database, Definition};
-use quorate_core::apps::own_user;
+use quorate_core::apps::program::own_user;
 use quorate_core::apps::record::{App, Card, CopyReport, Key, State, Synced, Table, View, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
-use quorate_core::apps::words::{Id, Name, Span};
+use quorate_core::apps::values::{Id, Name, Span};
 use quorate_core::apps::zone::{Followed, SwitchoverRequest};
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};

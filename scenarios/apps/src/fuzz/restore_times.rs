@@ -1,6 +1,6 @@
 //! An application with files goes back in time, although each database has its own restore points.
 
-use quorate_core::apps::release::Releases;
+use quorate_core::apps::definition::release::Releases;
 use quorate_core::replication::timeline::CHECK_INTERVAL_MS;
 use quorate_core::supervisor::restore::RestoreTimes;
 use quorate_sim::{Rng, ensure};

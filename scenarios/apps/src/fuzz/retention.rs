@@ -6,8 +6,8 @@
 //!   each hour of the last day and each day before. One wrong timestamp deletes nothing.
 //! - If the clocks agree, a restore has every commit that was shipped.
 
-use quorate_core::apps::snapshots::{Snapshots, Stored, restore_base};
-use quorate_core::apps::words::Span;
+use quorate_core::apps::definition::snapshots::{Snapshots, Stored, restore_base};
+use quorate_core::apps::values::Span;
 use quorate_sim::{Rng, ensure};
 
 use super::{Mark, check_equal};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::sealed_env::{self, SealedEnv};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::sealed_env::{self, SealedEnv};
+use quorate_core::apps::values::Name;
 use quorate_core::identity::Identity;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_secrets::{Sealed, Value};

@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::apps::zone::promotion::{Facts, Obstacle, Owner, Plan};
 use quorate_core::apps::zone::proof::{Basis, InSyncSet, MajorityRead, Positions};
 use quorate_core::apps::zone::standby::{Files, LocalFile, SILENT_MS, Standby, Statement};

@@ -1,16 +1,16 @@
 //! What an observer derives from the registry while a singleton moves, fails its checks and changes its
 //! host name: the history of moves, where requests go, and where its follower is placed.
 
-use quorate_core::apps::checks::Checks;
+use quorate_core::apps::placement::timeline::{MAX_MOVES, Timeline};
 use quorate_core::apps::placement::{Allowance, plan};
 use quorate_core::apps::record::deployment::{IngressNode, certificate_key, common_directory};
 use quorate_core::apps::record::{App, FAILED_CHECK, Key, Report, State, View, encode};
 use quorate_core::apps::routing::table::Table;
 use quorate_core::apps::routing::{Availability, instances, served_hosts};
+use quorate_core::apps::service::checks::Checks;
 use quorate_core::apps::service::{self, health::ServiceChecks};
-use quorate_core::apps::timeline::{MAX_MOVES, Timeline};
 use quorate_core::apps::update;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::WallTime;
 use quorate_sim::{Rng, require};
 use serde::de::DeserializeOwned;

@@ -1,9 +1,9 @@
 //! Versions are deployed in any order, while their release commands fail and their trials are cut short.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::release::Releases;
 use quorate_core::apps::record::App;
 use quorate_core::apps::record::update::{Phase, Update};
-use quorate_core::apps::release::Releases;
 use quorate_core::apps::update::{apply, skip_replaced};
 use quorate_sim::{Rng, ensure, require};
 use serde_json::json;

@@ -4,7 +4,7 @@
 //! the kernel's timers fire up to an eighth late. It is announced only during the lease. It counts
 //! as released only when the OS has removed it, or must have expired it.
 
-use quorate_core::apps::holding::{Command, Event, Holding, Seen};
+use quorate_core::apps::lifecycle::virtual_ip::{Command, Event, Holding, Seen};
 use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime};
 use quorate_sim::{Rng, joined, marks};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::Followed;
 use quorate_core::client::{Call, Response, TIMEOUT_MS};
 use quorate_core::cluster::{self, ClientRequest, Cluster, WatchUpdate};

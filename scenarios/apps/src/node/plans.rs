@@ -1,7 +1,7 @@
 //! Draws a deployment, its faults and its operator's commands from a seed. Each seed leaves out
 //! whole kinds of both, so that the remaining ones meet more often.
 
-use quorate_core::apps::words::Span as Duration;
+use quorate_core::apps::values::Span as Duration;
 use quorate_sim::trial::Named;
 use quorate_sim::{
     Action, Fault, Kind, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, Swarm,

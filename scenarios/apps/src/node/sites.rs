@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use quorate_core::apps::definition::federation::{PartitionPolicy, ZoneSettings};
+use quorate_core::apps::definition::hooks::Hooks;
 use quorate_core::apps::definition::{Database, Definition};
-use quorate_core::apps::federation::{PartitionPolicy, ZoneSettings};
-use quorate_core::apps::hooks::Hooks;
-use quorate_core::apps::words::{Mode, Name, Span};
+use quorate_core::apps::values::{Mode, Name, Span};
 use quorate_core::apps::zone::witness::Terms;
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;

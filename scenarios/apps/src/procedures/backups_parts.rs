@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::backup::parts::{
     Export, Message, Offer, PartWriter, Receiver, Source,

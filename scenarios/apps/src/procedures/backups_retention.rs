@@ -8,7 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use quorate_core::apps::snapshots::{Snapshots, Stored, restore_base};
+use quorate_core::apps::definition::snapshots::{Snapshots, Stored, restore_base};
 use quorate_core::procedures::backup::location::{
     Location, Newest, describe_chains, find_newest, prune,
 };

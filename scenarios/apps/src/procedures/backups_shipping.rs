@@ -9,8 +9,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::DerefMut;
 
-use quorate_core::apps::snapshots::{Snapshots, Stored, restore_base};
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::definition::snapshots::{Snapshots, Stored, restore_base};
+use quorate_core::apps::values::{Name, Span};
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::client::Connection;
 use quorate_core::procedures::backup::shipping::{

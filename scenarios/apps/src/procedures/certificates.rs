@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use quorate_core::apps::ingress::certificate::RenewalInformation;
+use quorate_core::apps::definition::ingress::certificate::RenewalInformation;
 use quorate_core::apps::record::{App, Key};
 use quorate_core::client::ClusterError;
 use quorate_core::machine::{NodeId, Time};

@@ -5,7 +5,7 @@ use quorate_core::apps::deploy::request::{Request, latest_number};
 use quorate_core::apps::deploy::{Change, Deployer, Kind, Moment, Next, Origin, Staged};
 use quorate_core::apps::record::{App, Key};
 use quorate_core::apps::update::apply;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::Time;
 use quorate_core::procedures::lifecycle::{self, Action};
 use quorate_sim::{Rng, require};

@@ -1,7 +1,7 @@
 //! An application with a database and a volume or `files` goes back in time, although each has its own restore points.
 
 use quorate_core::apps::record::{App, Key};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::restore::{History, Plan, plan};
 use quorate_core::procedures::{Error, Refusal};

@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use quorate_core::apps::jobs::{History, Job, Outcome};
+use quorate_core::apps::definition::jobs::{History, Job, Outcome};
 use quorate_core::apps::record::deployment::job_key;
 use quorate_core::apps::record::{App, Key};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::client::ClusterError;
 use quorate_core::procedures::jobs::{Worker, schedule};
 use quorate_sim::Rng;

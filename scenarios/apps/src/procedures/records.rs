@@ -5,7 +5,7 @@ use quorate_core::apps::record::deployment::{job_key, release_key, restoring_key
 use quorate_core::apps::record::{App, Card, Key, Synced};
 use quorate_core::apps::stack::plan::{Data, FirstCopy, Kind, Plan, Storage};
 use quorate_core::apps::stack::{Stack, secret_name};
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::apps::zone::{Claim, SwitchoverRequest, Zone, ZoneId};
 use quorate_core::procedures::take_over::{begin_near_files, check_take_over, unproven_stack};
 use quorate_core::procedures::zones::{self, Invitation};

@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
+use quorate_core::apps::definition::release::undo::Companion;
 use quorate_core::apps::record::{App, Key};
-use quorate_core::apps::release::undo::Companion;
 use quorate_core::client::ClusterError;
 use quorate_core::procedures::lifecycle::{self, Action};
 use quorate_core::procedures::release::{Failure, HeldProgram, Release};

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use quorate_core::apps::record::{App, Key};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::lifecycle::{self, Action};
 use quorate_core::procedures::restore::offline::{self, LockedReplica};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::apps::record::deployment::restoring_key;
 use quorate_core::apps::record::{App, Key, Synced};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::registry::Command;
 use quorate_core::replication::local::may_restore;
 use serde_json::json;

@@ -2,13 +2,13 @@
 
 use std::cell::{Cell, RefCell};
 
+use quorate_core::apps::definition::release::Releases;
+use quorate_core::apps::definition::release::undo::{Attempt, Companion, FEATURE, Stage};
 use quorate_core::apps::deploy::Origin;
 use quorate_core::apps::deploy::request::Request;
 use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::record::{App, Key, features_key};
-use quorate_core::apps::release::Releases;
-use quorate_core::apps::release::undo::{Attempt, Companion, FEATURE, Stage};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::client::ClusterError;
 use quorate_core::procedures::lifecycle::{self, Action};
 use quorate_core::procedures::release::{HeldProgram, Release};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::deploy;
 use quorate_core::apps::deploy::request::rollback_target;
+use quorate_core::apps::program::artifact::key_prefix;
 use quorate_core::apps::record::{App, Key};
 use quorate_core::apps::stack::health::{Container, Judge, State, Status, Verdict};
 use quorate_core::procedures::artifacts::unneeded;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use quorate_core::apps::record::Synced;
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::procedures::barrier::{self, FileSystem};
 use quorate_core::procedures::history::current_position;
 use quorate_sim::Rng;

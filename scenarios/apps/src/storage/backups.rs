@@ -3,9 +3,9 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::{CopyReport, Key, Synced, View, VolumeReport, encode};
-use quorate_core::apps::replicas::Replicas;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::NodeId;
 use quorate_core::repository::{Policy, Summary};
 use quorate_sim::{Rng, ensure, require};

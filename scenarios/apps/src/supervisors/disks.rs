@@ -1,7 +1,7 @@
 //! Disks that hang, are slow or are full, and a primary whose replicas are out of its reach.
 
+use quorate_core::apps::data::replicas::STALLED;
 use quorate_core::apps::record::Key;
-use quorate_core::apps::replicas::STALLED;
 use quorate_core::replication::local::Operation;
 use quorate_core::supervisor::{Command, Task};
 use serde_json::json;

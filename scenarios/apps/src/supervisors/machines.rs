@@ -1,8 +1,8 @@
 //! Standbys whose machines lack something, and what becomes of a program's containers when it stops.
 
 use quorate_core::apps::activation::stop::saving::{Counters, Observer, SAMPLE_MS, ServiceGrace};
-use quorate_core::apps::agent;
-use quorate_core::apps::backend::retention::{has_run_elsewhere, keeps_containers};
+use quorate_core::apps::lifecycle::agent;
+use quorate_core::apps::program::backend::retention::{has_run_elsewhere, keeps_containers};
 use quorate_core::apps::record::{Card, Key, encode};
 use quorate_core::apps::stack::health::{State, Status};
 use quorate_core::machine::Time;

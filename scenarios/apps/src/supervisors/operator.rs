@@ -2,10 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{App, CopyReport, Key, Moved, State, View, encode};
-use quorate_core::apps::replicas::Replicas;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::apps::zone::witness::Terms;
 use quorate_core::apps::zone::{Followed, Gate, Zone};
 use quorate_core::cluster::{ClientRequest, Request};

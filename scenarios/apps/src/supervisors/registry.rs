@@ -1,8 +1,8 @@
 //! A node's copy of the registry, the placer, deploys and rings.
 
-use quorate_core::apps::agent;
 use quorate_core::apps::deploy::request::{Request as DeployRequest, latest_number};
 use quorate_core::apps::deploy::{Change, Origin, Phase};
+use quorate_core::apps::lifecycle::agent;
 use quorate_core::apps::record::{Key, PLACER, features_key};
 use quorate_core::apps::ring::RingInput;
 use quorate_core::apps::ring::words::FromProgram;

@@ -1,8 +1,8 @@
 //! Which node keeps a replica open, and which one may start the program with it.
 
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::deployment::restoring_key;
 use quorate_core::apps::record::{Card, Key, encode};
-use quorate_core::apps::replicas::Replicas;
 use quorate_core::cluster::ClientRequest;
 use quorate_core::replication::local::Operation;
 use quorate_core::supervisor::{Notice, Task};

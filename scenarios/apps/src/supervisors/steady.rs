@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::{App, CopyReport};
-use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::zone::Zone;
 use quorate_core::supervisor::protocol::REQUEST_TIMEOUT_MS;
 use quorate_core::supervisor::{Notice, ReplicaContext, Task};

@@ -1,6 +1,6 @@
 //! Automatic failover: the rows of the table in the guide to zones.
 
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use quorate_core::apps::zone::promotion::Obstacle;
 use quorate_core::apps::zone::witness::{Terms, WitnessRequest};
 use quorate_core::supervisor::protocol::{CLOCK_PROBE, RequestKind, ZoneResponse};

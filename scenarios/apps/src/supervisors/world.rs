@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::ZoneId;
 use quorate_core::cluster::{ClientRequest, ClusterId};
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time, WallTime};

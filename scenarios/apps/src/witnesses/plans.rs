@@ -1,6 +1,6 @@
 //! The named fault scenarios for zones with a witness.
 
-use quorate_core::apps::words::Span as Lasts;
+use quorate_core::apps::values::Span as Lasts;
 use quorate_core::apps::zone::witness::{Terms, WitnessRequest};
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::trial::Named;

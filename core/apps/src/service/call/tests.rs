@@ -5,7 +5,7 @@ use quorate_machine::sorted::SortedSet;
 use super::*;
 use crate::record::encode;
 use crate::service::{Instance, Service, key};
-use crate::words::Id;
+use crate::values::Id;
 
 const WITHIN_MS: u64 = 1_000;
 

@@ -12,7 +12,7 @@ use super::{Data, FirstCopy, Kind, Plan, Question, Storage, Topic, Variable, ser
 use crate::image;
 use crate::stack::path::is_within;
 use crate::stack::{MAX_ENTRIES, Stack};
-use crate::words::{Id, Name};
+use crate::values::{Id, Name};
 
 /// The usual ports of databases and queues, which a file for development often publishes.
 const DATABASE_PORTS: [u16; 9] = [1433, 2379, 3306, 5432, 6379, 9042, 9200, 11211, 27017];

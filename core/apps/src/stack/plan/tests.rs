@@ -7,7 +7,7 @@ use super::site::{Offer, Reach, choose};
 use super::variables::{REPOSITORY, Side, Values, Variables};
 use super::*;
 use crate::stack::{Service, secret_name};
-use crate::words::Name;
+use crate::values::Name;
 
 const NODES: [NodeId; 2] = [NodeId([1; 32]), NodeId([2; 32])];
 

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use super::*;
-use crate::words::Id;
+use crate::values::Id;
 
 const ADA: ZoneId = ZoneId([1; 16]);
 const BEN: ZoneId = ZoneId([2; 16]);

@@ -4,19 +4,19 @@ use quorate_app_host::check_platform;
 use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::ingress::certificate::Certificate;
+use quorate_core::apps::definition::jobs::History;
+use quorate_core::apps::definition::release::Releases;
+use quorate_core::apps::definition::release::undo::{Attempt, Stage};
 use quorate_core::apps::deploy::request::{Refusal, Request, latest_number, rollback_target};
 use quorate_core::apps::deploy::{Change, Kind, Origin, is_working};
-use quorate_core::apps::ingress::certificate::Certificate;
-use quorate_core::apps::jobs::History;
+use quorate_core::apps::deploy::{admission, data_change};
 use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::Phase;
 use quorate_core::apps::record::{Moved, View};
-use quorate_core::apps::release::Releases;
-use quorate_core::apps::release::undo::{Attempt, Stage};
 use quorate_core::apps::routing::{certificate, certificate_owner, former_hosts, served_hosts};
 use quorate_core::apps::update;
-use quorate_core::apps::words::{Id, Name};
-use quorate_core::apps::{change, data_change};
+use quorate_core::apps::values::{Id, Name};
 
 use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::date::now_ms;
@@ -104,7 +104,8 @@ impl Apps<'_> {
         }
         definition.job.values().try_for_each(check_zone).map_err(refused)?;
         let (view, creates_here) = (self.view().await?, quorate_app_host::own_user::is_offered());
-        quorate_core::apps::own_user::assign(&view, definition, creates_here).map_err(refused)?;
+        quorate_core::apps::program::own_user::assign(&view, definition, creates_here)
+            .map_err(refused)?;
         self.check_secrets(definition).await
     }
 
@@ -208,7 +209,7 @@ impl Apps<'_> {
                 }
                 app.definition.check_supported(view, &unverified).map_err(refused)?;
                 check_platform(&app.definition).map_err(refused)?;
-                change::check(view, &app.definition).map_err(refused)?;
+                admission::check(view, &app.definition).map_err(refused)?;
             }
             Ok(Some(change))
         };
@@ -258,7 +259,7 @@ pub(super) fn notes<'a>(view: &'a View, next: &'a Definition) -> impl Iterator<I
 }
 
 fn dependency_note(view: &View, next: &Definition) -> Option<String> {
-    let unknown = change::unknown_dependencies(view, next).map(|other| format!("`{other}`"));
+    let unknown = admission::unknown_dependencies(view, next).map(|other| format!("`{other}`"));
     let unknown = unknown.reduce(|all, it| all + " and " + &it)?;
     Some(format!("the application waits for dependencies that are not defined yet: {unknown}"))
 }

@@ -5,7 +5,7 @@ use quorate_app_host::secrets::artifacts::ArtifactStore;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Kind;
 pub(super) use quorate_core::apps::deploy::eligible_nodes;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tracing::warn;

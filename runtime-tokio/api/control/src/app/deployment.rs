@@ -1,15 +1,15 @@
 //! The part of an application's status about its deploys, its ingress, its certificates and its jobs.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::ingress::certificate::Certificate;
+use quorate_core::apps::definition::jobs::{Outcome, Run};
 use quorate_core::apps::deploy::request::rollback_target;
 use quorate_core::apps::deploy::{Cause, Deploy, Phase, progress};
-use quorate_core::apps::ingress::certificate::Certificate;
-use quorate_core::apps::jobs::{Outcome, Run};
 use quorate_core::apps::placement::followed_to;
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::routing::{certificate, former_hosts};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};

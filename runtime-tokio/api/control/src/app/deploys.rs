@@ -5,13 +5,13 @@ mod follow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_app_host::check_platform;
-use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::admission;
 use quorate_core::apps::deploy::request::{Request, latest_number};
 use quorate_core::apps::deploy::{self, Method, Origin};
 use quorate_core::apps::record::View;
 use quorate_core::apps::stack::VOLUME;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde_json::Value;
 
 use super::apply::{check_data, notes, refusal};
@@ -107,7 +107,7 @@ impl Apps<'_> {
         let refused = |why: String| Failure::refused(why);
         definition.check_supported(view, &unverified).map_err(|it| refused(it.to_string()))?;
         check_platform(definition).map_err(refused)?;
-        change::check(view, definition).map_err(|it| refused(it.to_string()))
+        admission::check(view, definition).map_err(|it| refused(it.to_string()))
     }
 
     pub(super) async fn history(&self, name: &Name) -> Result<(), Failure> {

@@ -3,9 +3,9 @@
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::Secrets;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::sealed_env::{DRY_RUN_VERSION, SealedEnv, secret_name};
 use quorate_core::apps::deploy::retained;
-use quorate_core::apps::sealed_env::{DRY_RUN_VERSION, SealedEnv, secret_name};
-use quorate_core::apps::secrets::SecretName;
+use quorate_core::apps::program::secrets::SecretName;
 use quorate_runtime_tokio::host::secret;
 use quorate_secrets::Value;
 

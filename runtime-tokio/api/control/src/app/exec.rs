@@ -3,9 +3,9 @@
 use std::io;
 
 use quorate_app_host::instances::exec::{Execution, Output, PIECE_BYTES};
+use quorate_core::apps::data::replicas::{MigrationSite, migration_site};
 use quorate_core::apps::record::{App, State, View};
-use quorate_core::apps::replicas::{MigrationSite, migration_site};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 
 use super::restore::lock_timeout;

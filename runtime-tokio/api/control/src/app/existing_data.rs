@@ -9,7 +9,7 @@ use quorate_core::apps::deploy::Kind;
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::stack::VOLUME;
 use quorate_core::apps::stack::plan::TakeOver;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::ShortIds;
 use quorate_core::procedures::take_over::{check_take_over, unproven_stack};
 use quorate_runtime_tokio::task;

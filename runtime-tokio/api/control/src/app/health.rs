@@ -7,13 +7,13 @@ use std::path::Path;
 
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::definition::STANDBYS;
-use quorate_core::apps::duty::has_failed;
+use quorate_core::apps::lifecycle::desired_state::has_failed;
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::{Filter, Found};
 use quorate_core::apps::stack::health::Status;
 use quorate_core::apps::update::Trial;
-use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::apps::values::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{self, ClusterError, Read};
 
@@ -539,7 +539,7 @@ fn summary(findings: &[String], command: &str) -> String {
 mod tests {
     use quorate_core::apps::definition::{Database, Definition};
     use quorate_core::apps::record::{Key, PROBATION, Synced, Table, encode};
-    use quorate_core::apps::words::Span;
+    use quorate_core::apps::values::Span;
     use quorate_core::apps::zone::{Claim, SwitchoverRequest, Zone, ZoneId};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Reports and ends the [hold](quorate_core::procedures::start) of an application whose restored data may be outdated.
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::lifecycle::Action;
 use quorate_core::procedures::start::{self, hold_key};
 use quorate_runtime_tokio::node::cluster::{Cluster, Read};

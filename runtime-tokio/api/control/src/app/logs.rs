@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_app_host::output::ProgramOutput;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use tokio::time::sleep;
 

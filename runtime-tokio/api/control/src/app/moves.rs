@@ -3,7 +3,7 @@
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::placement::rebalance::{Transfer, rebalance};
 use quorate_core::apps::record::{App, Key, Moved, Report, View};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::procedures::lifecycle::Action;
 
 use super::health::Members;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_core::apps::data::replicas::{Replicas, only_on};
 use quorate_core::apps::placement::{Allowance, plan};
 use quorate_core::apps::record::{App, Card, Report, View};
-use quorate_core::apps::replicas::{Replicas, only_on};
-use quorate_core::apps::words::{Id, Label, Name};
+use quorate_core::apps::values::{Id, Label, Name};
 use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep};
 

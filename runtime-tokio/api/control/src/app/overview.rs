@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_app_host::logs::Logs;
 use quorate_app_host::registry::Registry;
-use quorate_core::apps::timeline::Totals;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::placement::timeline::Totals;
+use quorate_core::apps::values::Name;
 use tokio::sync::mpsc;
 
 use super::status::unreadable_app_status;

@@ -11,7 +11,7 @@ use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::stack::Stack;
 use quorate_core::apps::stack::plan::{self, Plan, Question, Situation, review};
 use quorate_core::apps::update::Trial;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::task;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::apps::record::{State, View};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep};
 

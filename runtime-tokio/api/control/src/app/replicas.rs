@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::apps::data::replicas::{Replicas, Split};
 use quorate_core::apps::definition::Database;
 use quorate_core::apps::record::{App, CopyReport, View};
-use quorate_core::apps::replicas::{Replicas, Split};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::NodeId;
 use quorate_stack::volume_names;
 

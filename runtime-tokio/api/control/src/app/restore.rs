@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_app_host::{Database, RestoreError, Source};
 use quorate_core::apps::record::{App, View};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::Error;
 use quorate_core::procedures::restore::{self, History, Plan};

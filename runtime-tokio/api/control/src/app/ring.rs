@@ -3,7 +3,7 @@
 use quorate_core::apps::record::View;
 use quorate_core::apps::ring::registry::Members;
 use quorate_core::apps::ring::{Partition, partition};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::values::{Mode, Name};
 use quorate_core::machine::NodeId;
 
 use super::{Apps, missing};

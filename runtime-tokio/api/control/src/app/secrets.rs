@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use quorate_app_host::secrets::{self, SecretError, Secrets};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::sealed_env::{self, DRY_RUN_VERSION};
+use quorate_core::apps::program::secrets::{SecretName, users};
 use quorate_core::apps::record::{App, Key, View, encode};
-use quorate_core::apps::sealed_env::{self, DRY_RUN_VERSION};
-use quorate_core::apps::secrets::{SecretName, users};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Compare, Op, Read, Relation, Subject, Txn, WriteOptions,
 };

@@ -4,7 +4,7 @@ use quorate_app_host::instances::exec::Output;
 use quorate_app_host::{RESTART_SERVICE, output_name};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::logs::Log;
 use super::stacks::stack_of;

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_app_host::jobs::release_version;
-use quorate_core::apps::change;
+use quorate_core::apps::definition::volumes::NOT_MOUNTED;
+use quorate_core::apps::deploy::admission;
 use quorate_core::apps::deploy::awaits_first_version;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Report, State, View};
-use quorate_core::apps::volumes::NOT_MOUNTED;
-use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::apps::values::{Id, Mode, Name};
 use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::Naming;
@@ -248,7 +248,7 @@ impl StatusContext<'_> {
         }
         if let Some((_, report)) = first(State::Waiting) {
             if let Some(other) =
-                change::unknown_dependencies(self.view, &self.app.definition).next()
+                admission::unknown_dependencies(self.view, &self.app.definition).next()
             {
                 let why = format!("it depends on `{other}`, but no application has that name");
                 let help = "define that application with `quorate app apply`, or correct `after`";

@@ -2,7 +2,7 @@
 
 use quorate_core::apps::record::stop::{self, RETURN_WITHIN_MS, Stop};
 use quorate_core::apps::record::{App, Report, State, View};
-use quorate_core::apps::words::{Mode, Name, Span};
+use quorate_core::apps::values::{Mode, Name, Span};
 use quorate_core::machine::NodeId;
 
 use super::status::NodeNames;

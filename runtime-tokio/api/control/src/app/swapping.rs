@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_app_host::{Database, PreparedRestore, Source, StagedRestore};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::restore::{Replicas, SwapError, Target};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_app_host::instances::traffic::{INTERVAL_MS, Sample};
 use quorate_app_host::instances::{Instances, Refusal};
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::durations::BUCKET_ENDS_US;
 use quorate_runtime_tokio::task;

@@ -3,7 +3,7 @@
 use quorate_app_host::instances::Refusal;
 use quorate_app_host::usage::Sample;
 use quorate_core::apps::record::State;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 

@@ -3,9 +3,9 @@
 use std::path::{Component, Path, PathBuf};
 
 use quorate_app_host::{Export, Import, Source};
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::{App, View};
-use quorate_core::apps::replicas::Replicas;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_stack::locate;
 
 use super::restore::{lock_timeout, restore_point};
@@ -131,7 +131,8 @@ impl Apps<'_> {
                 format!("the path of `{volume}` is inside the container: add `--from DIRECTORY`");
             return Err(Failure::usage(why));
         }
-        let archive = quorate_core::apps::files::ARCHIVE.parse().expect("it is a valid name");
+        let archive =
+            quorate_core::apps::definition::files::ARCHIVE.parse().expect("it is a valid name");
         let last = Replicas::of(view, name, &archive).primary();
         let Some(node) = last.filter(|node| *node != self.hosted.node.id()) else { return Ok(()) };
         Err(Failure::refused(format!(

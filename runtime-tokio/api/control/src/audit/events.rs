@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
+use quorate_core::apps::placement::timeline::MoveKind;
 use quorate_core::apps::record::State;
-use quorate_core::apps::timeline::MoveKind;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::cluster::Role;
 use tokio::time::sleep;
 

@@ -13,7 +13,7 @@ use quorate_backup::{Contents, FileOwner, Origin, Part};
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::restore::may_be_outdated;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::ShortIds;
 use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
 use quorate_core::procedures::start::hold;

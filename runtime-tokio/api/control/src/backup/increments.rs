@@ -9,7 +9,7 @@ use std::pin::pin;
 use futures_util::TryStreamExt;
 use quorate_app_host::SnapshotFile;
 use quorate_backup::{Collected, Contents, Error, Listing, Manifest, Repository};
-use quorate_core::apps::snapshots::{Stored, newest, restore_base};
+use quorate_core::apps::definition::snapshots::{Stored, newest, restore_base};
 use quorate_core::procedures::backup::location::{Location, describe_chains};
 use quorate_core::repository::Standing;
 use tempfile::TempDir;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::record::Card;
 use quorate_core::apps::restore::replace_nodes;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
 use quorate_runtime_tokio::node::read::Value;

@@ -4,7 +4,7 @@ mod everything;
 
 use quorate_backup::{Contents, Manifest, Origin, Part, Repository};
 use quorate_core::apps::restore::consent::{Destination, Method, Refusal};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 
 use super::marker::Marker;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Location, Repository, Writer};
-use quorate_core::apps::data_paths::replicates;
+use quorate_core::apps::data::paths::replicates;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::{Baseline, Database};
 use quorate_backup::{Increment, IncrementWriter};
+use quorate_core::apps::definition::snapshots::Snapshots;
 use quorate_core::apps::record::{App, State};
-use quorate_core::apps::snapshots::Snapshots;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::procedures::backup::shipping::{
     self, Change, Primary, Shared, Snapshot, Warning,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::{Contents, Part};
 use quorate_bulk::page::Row;
-use quorate_core::apps::artifact::{ARTIFACTS, ENCRYPTED_ARTIFACTS};
+use quorate_core::apps::program::artifact::{ARTIFACTS, ENCRYPTED_ARTIFACTS};
 use quorate_core::entry::Newcomers;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;

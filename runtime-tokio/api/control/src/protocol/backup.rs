@@ -1,7 +1,7 @@
 //! Requests and replies about backups.
 
 use quorate_backup::{Contents, Manifest, Origin};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::jobs::Run;
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{Kind, Phase};
-use quorate_core::apps::jobs::Run;
 use quorate_core::apps::stack::health::State;
 use quorate_core::apps::stack::plan::Answers;
 use schemars::JsonSchema;

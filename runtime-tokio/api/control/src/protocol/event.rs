@@ -1,7 +1,7 @@
 //! Control protocol requests and replies for pub/sub events.
 
 use quorate_core::apps::event::{Pattern, Subject};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;

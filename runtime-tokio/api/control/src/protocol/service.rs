@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::apps::service::catalog::{Filter, Found};
 use quorate_core::apps::service::{Registration, State};
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Control protocol requests and replies for zones.
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::witness::Terms;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -6,8 +6,8 @@ use std::ops::Bound;
 
 use quorate_app_host::registry::Registry;
 use quorate_app_host::{Apps, Damage};
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::View;
-use quorate_core::apps::replicas::Replicas;
 use quorate_runtime_tokio::disk::damage::{Finding, Repair};
 use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
 

@@ -2,7 +2,7 @@
 //! its outcome.
 
 use quorate_app_host::promote_zone;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::promotion::{Obstacle, Plan};
 use quorate_core::supervisor::zones::promotion::{Cancellation, Decision, Outcome};
 use quorate_runtime_tokio::node::cluster::Read;

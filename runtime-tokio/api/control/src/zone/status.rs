@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::zones::{STOPPED_THERE, VOID_TICKET, is_reachable};
-use quorate_core::apps::federation::{PartitionPolicy, ZoneSettings};
+use quorate_core::apps::definition::federation::{PartitionPolicy, ZoneSettings};
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::{Zone, ZoneId};
 
 use crate::date::{now_ms, utc};

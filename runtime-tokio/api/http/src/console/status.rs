@@ -9,7 +9,7 @@ use quorate_control::protocol::app::AppDoc;
 use quorate_control::protocol::cluster::HolderDoc;
 use quorate_control::protocol::{Blob, CheckDoc, Failure, PeerDoc, Reply, Request};
 use quorate_control::report::Overview;
-use quorate_core::apps::timeline::Move;
+use quorate_core::apps::placement::timeline::Move;
 use quorate_core::registry::Reply as RegistryReply;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::cluster::{NameView, Query, Read, Request as ClusterRequest};

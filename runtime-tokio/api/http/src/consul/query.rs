@@ -17,7 +17,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use quorate_core::apps::service::catalog::{Catalog, Filter, Found};
 use quorate_core::apps::service::{SERVICES, State as Health};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::node::cluster::{Cluster, List};
 use quorate_runtime_tokio::task;
 use serde_json::Value as Document;

@@ -4,10 +4,10 @@
 use quorate_control::protocol::app::{AppDoc, InstanceDoc, NodeDoc};
 use quorate_control::protocol::zone::ZoneDoc;
 use quorate_control::report::Overview;
-use quorate_core::apps::jobs::Outcome;
+use quorate_core::apps::definition::jobs::Outcome;
+use quorate_core::apps::placement::timeline::{Move, MoveKind, Totals};
 use quorate_core::apps::record::State;
 use quorate_core::apps::stack::health;
-use quorate_core::apps::timeline::{Move, MoveKind, Totals};
 
 use crate::access::Caller;
 use crate::operation::Permission;

@@ -8,8 +8,8 @@ use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, Node
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
 use quorate_control::protocol::cluster::{Answer, Ask};
 use quorate_control::protocol::deploy::ServiceAsk;
-use quorate_core::apps::window::Window;
-use quorate_core::apps::words::{Label, Name};
+use quorate_core::apps::definition::window::Window;
+use quorate_core::apps::values::{Label, Name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

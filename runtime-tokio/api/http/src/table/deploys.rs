@@ -3,7 +3,7 @@
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

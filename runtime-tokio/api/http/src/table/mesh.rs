@@ -8,7 +8,7 @@ use quorate_control::protocol::token::{Rate, TokenAnswer, TokenAsk, TokenDoc};
 use quorate_control::protocol::{
     Blob, CheckDoc, ImportedDoc, NameAsk, PeerDoc, Reply, Request, StatusDoc, ValueDoc,
 };
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;

@@ -4,7 +4,7 @@ use quorate_control::protocol::Request;
 use quorate_control::protocol::mirror::{
     EvictionDoc, GivenDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorAsk, MirrorDoc, OwnerDoc, SideDoc,
 };
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

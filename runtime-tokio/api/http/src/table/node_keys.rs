@@ -2,7 +2,7 @@
 
 use quorate_control::protocol::Request;
 use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeysDoc, RotatedDoc};
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use quorate_runtime_tokio::node::keys::DEFAULT_WINDOW;
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Reply, Request};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde::Deserialize;
 
 use super::apps::app;

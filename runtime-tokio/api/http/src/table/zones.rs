@@ -3,7 +3,7 @@
 use quorate_control::protocol::Request;
 use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk, ZoneDoc};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Span;
+use quorate_core::apps::values::Span;
 use quorate_core::apps::zone::witness::Terms;
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use quorate_app_host::artifact::{link_above, pack_selected};
 use quorate_control::protocol::Failure;
-use quorate_core::apps::artifact::{DIGEST_PREFIX, key_prefix};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::artifact::{DIGEST_PREFIX, key_prefix};
 
 use crate::cli::output::note;
 use crate::cli::remote::artifacts;

@@ -13,7 +13,7 @@ use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::ServiceAsk;
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
 use quorate_control::session::{Session, ended};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_platform::sys;
 use tokio::task::spawn_blocking;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::apps::definition::sealed_env::SealedEnv;
 use quorate_core::apps::definition::{Definition, MAX_LISTED, MAX_WORDS_BYTES};
-use quorate_core::apps::sealed_env::SealedEnv;
 use quorate_stack::substitution::Variables;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

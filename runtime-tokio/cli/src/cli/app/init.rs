@@ -8,7 +8,7 @@ use std::process::Command;
 
 use quorate_app_host::host_name;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_platform::process::own_executable;
 use serde_json::json;
 

@@ -13,7 +13,7 @@ pub(super) mod volume;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use quorate_control::date;
 

@@ -2,11 +2,11 @@
 
 use std::io::{self, Write};
 
+use quorate_core::apps::definition::jobs::Outcome;
 use quorate_core::apps::deploy::Phase;
 use quorate_core::apps::image::unpinned;
-use quorate_core::apps::jobs::Outcome;
+use quorate_core::apps::placement::timeline::Move;
 use quorate_core::apps::record::State;
-use quorate_core::apps::timeline::Move;
 
 use crate::cli::output::{Output, Show};
 use crate::cli::text::{self, column, line, short, utc};
@@ -64,7 +64,7 @@ pub(in crate::cli) fn describe_restore(doc: &RestoreDoc) -> String {
             (format!("its state {ago} ago, at {at}"), "Everything committed since then".to_owned())
         }
     };
-    if database == quorate_core::apps::volumes::IMAGE {
+    if database == quorate_core::apps::definition::volumes::IMAGE {
         return format!(
             "{name} will be restarted with its volumes restored to {what}. {lost} will no longer be \
              visible to the program; the current state stays in the history for as long as `keep` says."

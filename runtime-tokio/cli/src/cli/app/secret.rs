@@ -8,7 +8,7 @@ use clap::Subcommand;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use quorate_control::protocol::app::AppAsk;
 use quorate_control::protocol::{Failure, Request};
-use quorate_core::apps::secrets::SecretName;
+use quorate_core::apps::program::secrets::SecretName;
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_secrets::MAX_VALUE_BYTES;
 

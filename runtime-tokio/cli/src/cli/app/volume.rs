@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use quorate_control::protocol::Failure;
 use quorate_control::protocol::app::AppAsk;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::parse_point_in_time;
 

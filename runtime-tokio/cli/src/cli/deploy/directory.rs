@@ -8,7 +8,7 @@ use std::path::Path;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_stack::Files;
 use serde::Deserialize;
 

@@ -9,7 +9,7 @@ use quorate_control::protocol::app::AppAsk;
 use quorate_control::protocol::deploy::StackUpload;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Origin;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_secrets::{MAX_VALUE_BYTES, Value};
 use quorate_stack::{Project, Stored};

@@ -13,7 +13,7 @@ use quorate_control::protocol::deploy::StackUpload;
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::stack::plan::{Answer, Answers, Choice};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_stack::{
     Compose, Draft, Earlier, Error, Files, Options, Project, Reading, USUAL_NAMES,
 };

@@ -7,8 +7,8 @@ use std::path::Path;
 use quorate_control::long::pieces_of;
 use quorate_control::protocol::{Blob, Failure, Reply, Request};
 use quorate_control::session::{Session, announce};
-use quorate_core::apps::artifact::key_prefix;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::program::artifact::key_prefix;
+use quorate_core::apps::values::Name;
 use quorate_platform::sys;
 
 use super::delta::{self, HAS_IT, scratch_file};

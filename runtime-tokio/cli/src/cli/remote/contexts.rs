@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use clap::Subcommand;
 use quorate_control::protocol::Failure;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 //! command may have outdated, so the members are taken from the cluster itself.
 
 use quorate_control::protocol::Failure;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde_json::Value as Json;
 
 use super::machine::{Machine, in_parallel};

@@ -15,7 +15,7 @@ mod upgrade;
 
 use clap::{Args, Subcommand};
 use quorate_control::protocol::Failure;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::global::Global;
 use super::output::note;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use super::cluster::Cluster;
 use super::machine::{Machine, retry};

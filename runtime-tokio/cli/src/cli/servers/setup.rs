@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_control::protocol::Failure;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::host::secret;
 use serde_json::json;

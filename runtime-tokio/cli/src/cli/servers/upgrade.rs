@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_control::protocol::Failure;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 

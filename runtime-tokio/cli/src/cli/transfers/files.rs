@@ -10,7 +10,7 @@ use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::record::State;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 
 use crate::cli::app_requests::wrap_request;
 use crate::cli::ask::ask;

@@ -26,7 +26,7 @@ use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use quorate_core::apps::artifact::expand;
+use quorate_core::apps::program::artifact::expand;
 use quorate_core::hash::Hash;
 use quorate_platform::process::own_executable;
 use quorate_runtime_tokio::host::secret;

@@ -42,7 +42,7 @@ use std::time::Duration;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::stack::health::Container;
 use quorate_core::apps::stack::plan::Question;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_platform::fs;
 use quorate_stack::{Compose, Image, LEASE_LINK, Project, Site};
 use serde::{Deserialize, Serialize};

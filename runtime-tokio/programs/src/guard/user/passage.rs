@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-use quorate_core::apps::own_user::IDS;
+use quorate_core::apps::program::own_user::IDS;
 
 use crate::environment;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::history::Tiers;
+use quorate_core::apps::definition::history::Tiers;
 use quorate_core::apps::record::View;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::Registered;
 use quorate_core::replication::local::Status;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::apps::first_start::{self, Creation, SETTLE_MS};
+use quorate_core::apps::data::first_start::{self, Creation, SETTLE_MS};
 use quorate_core::procedures::Registry;
 use quorate_core::replication::InSync;
 use quorate_database::create_empty;

@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_core::apps::volumes::NOT_MOUNTED;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::volumes::NOT_MOUNTED;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::{Refusal, ShortIds};
 use quorate_core::replication::local::{FileError, ReplicaError};
 use quorate_platform::fs::TryLockError;

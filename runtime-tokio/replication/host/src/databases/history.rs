@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::apps::definition::release::Releases;
 use quorate_core::apps::record::deployment::release_key;
-use quorate_core::apps::release::Releases;
 use quorate_core::machine::Time;
 use quorate_core::procedures::history::current_position;
 use quorate_core::replication::Position;

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::replication::local::{self, Unfit};
 use quorate_database::find_corruption;
 use quorate_platform::fs::{self, File};

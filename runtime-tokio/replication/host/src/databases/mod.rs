@@ -66,10 +66,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::apps::definition::volumes;
 use quorate_core::apps::definition::{self, Definition};
 use quorate_core::apps::record::Key;
-use quorate_core::apps::volumes;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::replication::Registered;

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use quorate_core::apps::own_user;
+use quorate_core::apps::program::own_user;
 use quorate_core::apps::record::FileOwner;
 use quorate_platform::fs::{self, File, Metadata, Permissions};
 use quorate_platform::users;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::apps::files::ARCHIVE;
+use quorate_core::apps::definition::files::ARCHIVE;
 use quorate_core::apps::record::CopyReport;
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::InSync;
 use quorate_core::replication::local::{ReplicaMachine, ReportFlags};

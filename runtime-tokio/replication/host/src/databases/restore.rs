@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::files::ARCHIVE;
-use quorate_core::apps::history::Tiers;
+use quorate_core::apps::definition::files::ARCHIVE;
+use quorate_core::apps::definition::history::Tiers;
 use quorate_core::apps::record::Key;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures;
 use quorate_core::procedures::Registry;
 use quorate_core::procedures::restore::offline::{self, LockedReplica};

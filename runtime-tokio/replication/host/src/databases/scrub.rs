@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::apps::record::{App, View};
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::apps::zone::Zone;
 use quorate_core::replication::local::{
     AtRest, Disk, Fingerprint, LogCondition, MAX_BLOCKING_VERIFY_BYTES, Phase, Probe, at_rest,

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::FileOwner;
-use quorate_core::apps::replicas::Replicas;
 use quorate_core::procedures::Registry;
 use quorate_database::{Gathered, Pages, Replica};
 use quorate_platform::fs::{self, File};

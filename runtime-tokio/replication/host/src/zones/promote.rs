@@ -1,6 +1,6 @@
 //! The host of a [`Promotion`].
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::{Cx, Events, Input, Machine};
 use quorate_core::supervisor::zones::promotion::{Options, Outcome};
 use quorate_core::supervisor::{Command, Event, Promotion, Task};

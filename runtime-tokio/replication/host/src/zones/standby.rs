@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::record::encode;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::standby::Files;
 use quorate_core::apps::zone::{Followed, Gate};
 use quorate_core::machine::sorted::SortedMap;

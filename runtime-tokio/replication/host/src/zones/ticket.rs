@@ -1,6 +1,6 @@
 //! The zone ticket, and the first request that a cluster makes with it.
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::{Gate, ZoneId};
 use quorate_core::supervisor::protocol::{Met, RequestKind, ZoneRequest, ZoneResponse};
 use quorate_core::ticket::{from_text, letters, to_text};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::service::Origin;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::apps::zone::{Gate, Zone};
 use quorate_core::machine::NodeId;
 use quorate_core::supervisor::Output;

@@ -5,8 +5,8 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_core::apps::artifact::{expand, expand_value};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::artifact::{expand, expand_value};
 use quorate_core::apps::record::Key;
 use quorate_core::procedures::restore::offline::become_only_replica;
 use quorate_programs::command::{self, Group};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::durations::Durations;
 use serde::{Deserialize, Serialize};
 

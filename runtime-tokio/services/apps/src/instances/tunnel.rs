@@ -4,8 +4,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use quorate_core::apps::ingress::Destination;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::ingress::Destination;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_programs::probe::Probe;
 use quorate_runtime_tokio::net::streams::Stream;

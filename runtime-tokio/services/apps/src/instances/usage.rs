@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::Stream;

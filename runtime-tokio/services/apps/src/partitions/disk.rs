@@ -13,7 +13,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_core::apps::partition_data::{DirectoryId, Disposal, Location, Progress};
+use quorate_core::apps::definition::partition_data::{DirectoryId, Disposal, Location, Progress};
 use quorate_core::apps::ring::Partition;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::host::secret;

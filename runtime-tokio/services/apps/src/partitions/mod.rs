@@ -1,4 +1,4 @@
-//! Moves the [directories of a ring's partitions](quorate_core::apps::partition_data) between nodes.
+//! Moves the [directories of a ring's partitions](quorate_core::apps::definition::partition_data) between nodes.
 //! `disk` has their layout, `archive` packs and verifies one, and `wire` sends it.
 
 mod archive;
@@ -11,11 +11,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::agent::Command;
-use quorate_core::apps::partition_data::{DirectoryId, Location, Progress, Source};
+use quorate_core::apps::definition::partition_data::{DirectoryId, Location, Progress, Source};
+use quorate_core::apps::lifecycle::agent::Command;
 use quorate_core::apps::record::View;
 use quorate_core::apps::ring::{Partition, RingInput};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::membership::State;
 use quorate_replica_host::databases::path_of;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use quorate_core::apps::partition_data::{DirectoryId, Location, Progress};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::partition_data::{DirectoryId, Location, Progress};
+use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::messages::{read_message, write_messages};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};

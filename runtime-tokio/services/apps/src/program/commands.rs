@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::apps::artifact::expand;
+use quorate_core::apps::program::artifact::expand;
 use quorate_programs::guard::commands::SideCommand;
 use quorate_programs::guard::{Exit, WatchdogCommand};
 use quorate_replica_host::databases::volume::Barrier;

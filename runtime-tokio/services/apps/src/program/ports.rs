@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::ingress::published::PublishedPort;
-use quorate_core::apps::release::undo::Companion;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::ingress::published::PublishedPort;
+use quorate_core::apps::definition::release::undo::Companion;
+use quorate_core::apps::values::Name;
 use quorate_programs::relay::published::{self, Listeners};
 use quorate_runtime_tokio::task;
 use tokio::io::copy_bidirectional;

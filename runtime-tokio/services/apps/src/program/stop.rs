@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_core::apps::activation::stop::Progress;
-use quorate_core::apps::agent::Command;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::lifecycle::agent::Command;
+use quorate_core::apps::values::Name;
 use quorate_replica_host::databases::volume::Barrier;
 use quorate_runtime_tokio::task;
 use tokio::sync::mpsc;

@@ -1,7 +1,7 @@
 //! Finds other stacks that want one of a project's names, or that it reaches through a network.
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_stack::Project;
 
 use super::Provisions;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::sealed_env::decode;
+use quorate_core::apps::definition::sealed_env::decode;
 use quorate_runtime_tokio::node::cluster::Read;
 
 use super::{Provisions, lock};

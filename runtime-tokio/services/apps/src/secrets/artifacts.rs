@@ -9,8 +9,8 @@
 mod format;
 
 use bytes::Bytes;
-use quorate_core::apps::artifact::key_prefix;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::program::artifact::key_prefix;
+use quorate_core::apps::values::Name;
 use quorate_core::entry::Link;
 use quorate_core::procedures::artifacts::unneeded;
 use quorate_runtime_tokio::Node;

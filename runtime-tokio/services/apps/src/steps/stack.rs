@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::ingress::Destination;
-use quorate_core::apps::release::undo::Companion;
+use quorate_core::apps::definition::ingress::Destination;
+use quorate_core::apps::definition::release::undo::Companion;
+use quorate_core::apps::lifecycle::agent::Command;
 use quorate_core::apps::stack::health::{Judge, Verdict, services};
 use quorate_core::apps::stack::{OUTPUT_NAME, VOLUME};
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 use quorate_programs::backend::stack::commands::{RELEASE, UP};
 use quorate_programs::backend::stack::{Plan, Snapshot, find_compose};
 use quorate_programs::guard::Exit;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::program::backend::Backend;
 use quorate_core::machine::NodeId;
 use quorate_programs::backend::errors::{ContainerError, UnitError};
 use quorate_programs::backend::meter::{container_process, container_totals, unit_group};

@@ -1,11 +1,11 @@
 //! Random registry contents for the placer, including states that a cluster would rarely reach.
 
-use quorate_core::apps::agent::Entry;
+use quorate_core::apps::definition::window::Window;
 use quorate_core::apps::definition::{Constraints, Definition};
+use quorate_core::apps::lifecycle::agent::Entry;
 use quorate_core::apps::record::{App, Card, Key, Moved, State, View, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey as Spot};
-use quorate_core::apps::window::Window;
-use quorate_core::apps::words::{Id, Label, Mode, Name};
+use quorate_core::apps::values::{Id, Label, Mode, Name};
 use quorate_core::machine::NodeId;
 use quorate_sim::Rng;
 

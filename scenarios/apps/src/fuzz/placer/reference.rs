@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::apps::placement::{Allowance, Plan};
 use quorate_core::apps::record::{App, Card, Moved, State, Table, View};
-use quorate_core::apps::words::{Id, Label, Mode, Name};
+use quorate_core::apps::values::{Id, Label, Mode, Name};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 

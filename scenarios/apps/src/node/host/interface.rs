@@ -1,6 +1,6 @@
 //! The messages, records, commands and events of a whole node.
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::{Claim, Followed};
 use quorate_core::cluster::{self, Request};
 use quorate_core::machine::Time;

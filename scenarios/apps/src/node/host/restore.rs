@@ -2,7 +2,7 @@
 //! this node the only in-sync replica.
 
 use quorate_core::apps::record::{Key, Synced, encode};
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::client::{Campaign, Candidate, Port, Response, Stage};
 use quorate_core::machine::Time;
 use quorate_core::registry::{Command, Fence};

@@ -1,8 +1,8 @@
 //! Releases on four nodes, which leaves room for a blue-green update of the pool.
 
-use quorate_core::apps::hooks::Hooks;
-use quorate_core::apps::strategy::Strategy;
-use quorate_core::apps::words::Span;
+use quorate_core::apps::definition::hooks::Hooks;
+use quorate_core::apps::definition::strategy::Strategy;
+use quorate_core::apps::values::Span;
 use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, ms, secs};
 
 use super::{Incident, Script, swarm};

@@ -1,7 +1,7 @@
 //! What happens to files behind a node's back, and which promises still hold afterwards.
 
-use quorate_core::apps::replicas::Replicas;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::data::replicas::Replicas;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedSet;
 use quorate_core::supervisor::registry::in_sync;
 use quorate_sim::{HostCx, View};

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::ingress::HOLD_MS;
 use quorate_core::apps::deploy::request::{Request as DeployRequest, latest_number};
 use quorate_core::apps::deploy::{self, Deploy, Kind, MAX_DEPLOYS, Origin, Phase};
-use quorate_core::apps::ingress::HOLD_MS;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::update;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::cluster::Request;
 use quorate_core::registry::{Query, Reply};
 use quorate_core::supervisor::registry::write_change;

@@ -1,11 +1,11 @@
 //! The operator: sets the deployment up, issues commands at any time, damages files, and applies the
 //! manual's remedies once the faults have ended.
 
+use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::deployment::restoring_key;
 use quorate_core::apps::record::{App, Key, Moved, View};
-use quorate_core::apps::replicas::Replicas;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_core::apps::zone::{Claim, Gate, Zone, ZoneId};
 use quorate_core::cluster::{Request, Seat};
 use quorate_core::registry::{Command, Query, Reply};

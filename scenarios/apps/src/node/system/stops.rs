@@ -1,7 +1,7 @@
 //! What a planned stop promises while nothing else fails.
 
 use quorate_core::apps::record::View as Records;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::sorted::SortedSet;
 use quorate_sim::{View, ensure, require};
 

@@ -1,11 +1,11 @@
 //! Releases of new versions, some of them broken, and what their trials promise.
 
+use quorate_core::apps::definition::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
 use quorate_core::apps::placement::pace::BETTER_PAUSE_MS;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::record::update::Phase;
-use quorate_core::apps::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
 use quorate_core::apps::update::{self, Trial};
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::values::{Name, Span};
 use quorate_core::cluster::Request;
 use quorate_core::registry::{Query, Reply};
 use quorate_core::supervisor::registry::write_update;

@@ -1,13 +1,13 @@
 //! Several checkouts deploy one project. None of them undoes a value, or loses track of the data, without an answer.
 
-use quorate_core::apps::data_change::{check_keeps_stack, same_project};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::data_change::{check_keeps_stack, same_project};
 use quorate_core::apps::deploy::removed_version;
 use quorate_core::apps::record::deployment::removed_key;
 use quorate_core::apps::record::{Key, Synced, View, encode};
 use quorate_core::apps::stack::plan::variables::{REPOSITORY, Variables};
 use quorate_core::apps::stack::{DIRECTORIES, VOLUME, secret_name};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::values::{Id, Name};
 use quorate_sim::{Rng, ensure};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use quorate_core::apps::ingress::published::Origin;
+use quorate_core::apps::definition::ingress::published::Origin;
 
 use quorate_core::apps::stack::plan::site::{Offer, Reach, choose};
 use quorate_sim::{Rng, ensure};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::replication::Position;
 
 /// A state of a database. Its number is also its checksum.

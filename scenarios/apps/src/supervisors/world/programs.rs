@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::activation::stop::Progress;
-use quorate_core::apps::agent::{Command, Event};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::lifecycle::agent::{Command, Event};
 use quorate_core::apps::record::{Key, Report};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::values::{Mode, Name};
 use quorate_core::machine::Time;
 use quorate_core::supervisor;
 

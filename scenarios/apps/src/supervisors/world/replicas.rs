@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{CopyReport, FileOwner, Key, Synced, encode};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::Followed;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::registry;

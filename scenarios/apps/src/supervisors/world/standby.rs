@@ -1,6 +1,6 @@
 //! A standby zone's replicas of the primary zone's databases.
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::Followed;
 use quorate_core::apps::zone::standby::{Files, LocalFile};
 use quorate_core::replication::Position;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::replication::local::Operation;
 use quorate_core::supervisor::protocol::RequestKind;

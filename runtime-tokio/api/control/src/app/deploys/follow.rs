@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_app_host::output::ProgramOutput;
+use quorate_core::apps::definition::release::OUTPUT_NAME;
+use quorate_core::apps::definition::release::undo::{Obstacle, Stage};
 use quorate_core::apps::deploy::progress::{Step, step};
 use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, awaits_first_version, is_working};
 use quorate_core::apps::record::{State, View};
-use quorate_core::apps::release::OUTPUT_NAME;
-use quorate_core::apps::release::undo::{Obstacle, Stage};
 use quorate_core::apps::stack;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 

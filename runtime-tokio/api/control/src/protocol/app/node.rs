@@ -1,7 +1,7 @@
 //! A node that runs applications: its status, and the changes to its scheduling settings.
 
-use quorate_core::apps::window::Window;
-use quorate_core::apps::words::Label;
+use quorate_core::apps::definition::window::Window;
+use quorate_core::apps::values::Label;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Origin;
-use quorate_core::apps::secrets::SecretName;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::program::secrets::SecretName;
+use quorate_core::apps::values::Name;
 use serde::{Deserialize, Serialize};
 
 use super::node::NodeChange;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::checks::CheckStatus;
+use quorate_core::apps::placement::timeline::Move;
 use quorate_core::apps::record::State;
-use quorate_core::apps::timeline::Move;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::service::checks::CheckStatus;
+use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use quorate_app_host::artifact::is_occupied;
 use quorate_control::protocol::Failure;
-use quorate_core::apps::artifact::is_placeholder;
+use quorate_core::apps::program::artifact::is_placeholder;
 
 use crate::cli::input;
 

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::apps::data::first_start::{self, Creation, SETTLE_MS};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::first_start::{self, Creation, SETTLE_MS};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures;
 use quorate_core::procedures::Registry;
 use quorate_core::procedures::restore::offline::{self, LockedReplica};

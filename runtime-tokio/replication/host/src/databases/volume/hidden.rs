@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_core::apps::data::new_volume::{Obstacle, obstacle};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::new_volume::{Obstacle, obstacle};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::values::Name;
 use quorate_core::procedures::Registry;
 use quorate_platform::fs;
 use tokio::time::{Instant, sleep};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::apps::history::Tiers;
+use quorate_core::apps::definition::history::Tiers;
 use quorate_core::apps::record::Synced;
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::machine::Time;
 use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, State};
 use quorate_platform::clock::boot_ns;

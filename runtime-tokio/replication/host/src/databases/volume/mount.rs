@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::volumes::IMAGE;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::volumes::IMAGE;
+use quorate_core::apps::values::Name;
 use quorate_platform::fs;
 use quorate_programs::backend::{find_user, owner};
 use quorate_programs::images::Need;

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::history::Tiers;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::definition::history::Tiers;
+use quorate_core::apps::values::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::procedures::{self, Registry};
 use quorate_core::replication::local::{

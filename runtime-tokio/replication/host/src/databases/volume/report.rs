@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::apps::record::{CopyReport, VolumeReport};
-use quorate_core::apps::words::Id;
+use quorate_core::apps::values::Id;
 use quorate_core::machine::NodeId;
 use quorate_units::format_size;
 use quorate_volume::Replica;

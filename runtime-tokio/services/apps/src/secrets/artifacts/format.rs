@@ -13,9 +13,9 @@
 //! the plaintext.
 
 use bytes::Bytes;
-use quorate_core::apps::artifact::{ARTIFACTS, ENCRYPTED_ARTIFACTS, key_prefix};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::program::artifact::{ARTIFACTS, ENCRYPTED_ARTIFACTS, key_prefix};
+use quorate_core::apps::values::Name;
 use quorate_core::reference::{GROUP_BYTES, encrypt};
 use quorate_runtime_tokio::host::secret;
 use quorate_secrets::Value;
@@ -123,7 +123,7 @@ impl Cipher {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::apps::secrets::SecretName;
+    use quorate_core::apps::program::secrets::SecretName;
 
     use super::*;
 
