@@ -12,8 +12,8 @@ pub use quorate_etcd_backend as etcd;
 pub use quorate_machine as machine;
 pub use quorate_machine::cow;
 pub use quorate_mesh::{
-    audit, bootstrap, contact, detector, gap, handshake, hunt, iblt, lan, mux, overlay, providers,
-    spread, sync, ticket, transfer,
+    audit, bisect, bootstrap, contact, detector, gap, gossip, handshake, iblt, lan, mux, overlay,
+    providers, sync, ticket, transfer,
 };
 pub use quorate_mesh::{class, dial, queues};
 pub use quorate_mirror as mirror;

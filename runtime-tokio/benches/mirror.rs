@@ -13,12 +13,12 @@ use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::Identity;
 use quorate_core::machine::WallTime;
-use quorate_core::mirror::books::{Terms, Trust};
+use quorate_core::mirror::accounting::{Terms, Trust};
 use quorate_core::mirror::{Command, Using};
 use quorate_core::node::{Body, Record, StoreRecord};
 use quorate_core::store::Founding;
 use quorate_runtime_tokio::disk::storage::Storage;
-use quorate_runtime_tokio::mirror::{Host, Mirror, RunningMirror, keeper};
+use quorate_runtime_tokio::mirror::{Host, Mirror, RunningMirror, reconciler};
 use quorate_runtime_tokio::net::frame::Codec;
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::{Node, NodeCodec, Options, RunningNode};
@@ -49,7 +49,7 @@ async fn main() {
     let home = tempfile::tempdir().expect("failed to create a temporary directory");
     let data = home.path().join("mirror");
     drop(DataDir::open(&data, true).expect("failed to create the node"));
-    (0..stores).for_each(|n| put_store(&data.join(keeper::DIR), n, entries));
+    (0..stores).for_each(|n| put_store(&data.join(reconciler::DIR), n, entries));
     println!("{stores} stores of {entries} entries each");
 
     // The first start adds the stores to the accounting.
@@ -219,7 +219,7 @@ fn put_store(dir: &Path, n: usize, entries: usize) {
 
 /// Returns the number of stores on the mirror's disk, without the retired ones.
 fn store_count(data: &Path) -> usize {
-    let all = fs::read_dir(data.join(keeper::DIR)).expect("the mirror has a directory");
+    let all = fs::read_dir(data.join(reconciler::DIR)).expect("the mirror has a directory");
     all.flatten().filter(|entry| entry.path().extension().is_none()).count()
 }
 

@@ -17,11 +17,11 @@ use quorate_core::log::{Command, Event, Log, Members, Message, Payload, Record, 
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::disk::journal::Journal;
 use quorate_runtime_tokio::disk::storage::Storage;
-use quorate_runtime_tokio::host::edge::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Edge};
 use quorate_runtime_tokio::host::{self, Running, Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError};
-use quorate_runtime_tokio::net::rooms::Rooms;
+use quorate_runtime_tokio::net::shared_listener::Rooms;
 use quorate_runtime_tokio::net::tls::Identity;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;

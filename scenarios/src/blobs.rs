@@ -25,8 +25,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_core::content::layout::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS};
 use quorate_core::content::reading::{AHEAD, Reading};
-use quorate_core::content::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS};
 use quorate_core::content::{Command, Event, Why};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;

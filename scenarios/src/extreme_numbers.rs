@@ -1,13 +1,13 @@
 //! Messages with extreme numbers, as a peer might send to overflow a sum, grow a table or stall a
 //! clock.
 
-use quorate_core::content::{self, shape::Part};
+use quorate_core::content::{self, layout::Part};
+use quorate_core::gossip::{Word, tree};
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Message;
-use quorate_core::spread::{Word, tree};
 use quorate_core::sync::{Body, Nonce, WireTip};
-use quorate_core::{checkpoint, detector, gap, hunt, providers, sync, transfer};
+use quorate_core::{bisect, checkpoint, detector, gap, providers, sync, transfer};
 
 /// Returns messages with extreme numbers about the chain of `author`, a real member.
 pub(crate) fn extreme(author: NodeId) -> Vec<Message> {
@@ -34,8 +34,8 @@ fn with(number: u64, author: NodeId) -> Vec<Message> {
         Message::Tree(tree::Message::Prune(NodeId(hash.0))),
         Message::Detector(detector::Message::Ping { nonce: number }),
         Message::Detector(detector::Message::Pong { nonce: number, wall: WallTime(number) }),
-        Message::Hunt(hunt::Message::Points { author, points: vec![(number, prefix)] }),
-        Message::Hunt(hunt::Message::Story { author, seq: number, headers: vec![] }),
+        Message::Hunt(bisect::Message::Points { author, points: vec![(number, prefix)] }),
+        Message::Hunt(bisect::Message::Story { author, seq: number, headers: vec![] }),
         Message::Content(content::Message::Get { content: hash, part }),
         Message::Content(content::Message::Part { content: hash, part, bytes: vec![].into() }),
         Message::Providers(providers::Message::Sums(vec![number; 17])),

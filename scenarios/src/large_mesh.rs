@@ -30,9 +30,9 @@ use std::collections::BTreeSet;
 
 use quorate_core::contact::Contact;
 use quorate_core::detector::Status;
+use quorate_core::gossip::{MAX_WORD, Word};
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
-use quorate_core::spread::{MAX_WORD, Word};
 use quorate_core::{overlay, providers};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 use serde::{Deserialize, Serialize};

@@ -4,14 +4,14 @@
 mod garbled;
 
 use bytes::Bytes;
+use quorate_core::bisect;
 use quorate_core::entry::{Draft, Entry, Header, Link, Op};
+use quorate_core::gossip::News;
 use quorate_core::hash::Hash;
 use quorate_core::hlc::{Hlc, MAX_DRIFT_MS};
-use quorate_core::hunt;
 use quorate_core::identity::Identity;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Message;
-use quorate_core::spread::News;
 use quorate_core::transfer::{self, PAGE_ENTRIES};
 use quorate_sim::Rng;
 use serde::{Deserialize, Serialize};
@@ -227,7 +227,7 @@ impl EntryForger<'_> {
             let headers = vec![forgery.head()];
             return to_each(
                 others,
-                &[Message::Hunt(hunt::Message::Story { author, seq, headers })],
+                &[Message::Hunt(bisect::Message::Story { author, seq, headers })],
             );
         }
         let forged = in_the_name_of(author, &self.run(1, "forged")[0]);

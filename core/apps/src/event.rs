@@ -37,15 +37,15 @@ use serde::{Deserialize, Serialize};
 use crate::values::{Name, Wrong, as_text};
 use crate::zone::ZoneId;
 
-pub use following::{FeedMessage, FeedSender, Following, MAX_SUBJECTS, Question};
 pub use interest::Interest;
 pub use publishers::{ANNOUNCED, Age, MAX_AGES, PublishedSubjects, SPOKEN_MS, WantedSubjects};
 pub use relayed::RelayedEvents;
+pub use stream::{FeedMessage, FeedSender, Following, MAX_SUBJECTS, Question};
 
-mod following;
 mod interest;
 mod publishers;
 mod relayed;
+mod stream;
 
 /// Maximum length of a subject, in bytes.
 pub const MAX_SUBJECT_BYTES: usize = 255;

@@ -15,7 +15,7 @@
 //! instances move when loads differ by two or more.
 //!
 //! **Rate limits.** Moves off ineligible nodes and moves to better nodes each have an
-//! [`Allowance`]. The [`pace`] at which it is replenished prevents a flapping machine from moving
+//! [`Allowance`]. The [`rate_limit`] at which it is replenished prevents a flapping machine from moving
 //! everything back and forth. An application that runs nowhere is placed at once. An instance on an
 //! ineligible node stays there if it has nowhere else to go: only `stop` ends a program.
 //!
@@ -58,7 +58,7 @@ use choice::Choice;
 
 mod affinity;
 mod choice;
-pub mod pace;
+pub mod rate_limit;
 pub mod rebalance;
 #[cfg(test)]
 mod tests;

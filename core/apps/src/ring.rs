@@ -56,15 +56,15 @@ use crate::definition::partition_data::{DirectoryId, MAX_TRANSFERS, Progress, So
 pub use crate::definition::{MAX_PARTITIONS, PARTITIONS, Partition};
 use crate::record::{View, encode};
 use crate::values::{Id, Name};
+use protocol::{FromProgram, ToProgram};
 use registry::{Owner, Write, Written};
 use transfer::Transfer;
-use words::{FromProgram, ToProgram};
 
+pub mod protocol;
 pub mod registry;
 mod requests;
 pub mod table;
 mod transfer;
-pub mod words;
 
 /// How long a partition waits for an intended owner that has not joined the ring yet, in
 /// milliseconds.

@@ -68,7 +68,7 @@ mod applying;
 mod backup;
 mod dedup;
 pub mod files;
-mod former;
+mod former_clusters;
 mod guard;
 mod leading;
 mod leak_check;
@@ -205,7 +205,7 @@ pub struct Cluster {
     init_request: Option<u64>,
     /// The log index at which this node became a member.
     since: u64,
-    left: Option<former::Left>,
+    left: Option<former_clusters::Left>,
     /// This node's memberships in clusters that it left before the most recent one, oldest first.
     former: Vec<FormerSeat>,
     /// Set if this node cannot apply the log. A halted node does not participate in consensus.

@@ -45,7 +45,7 @@
 //! for example when it has only lost the ability to receive. It names a successor on request, or
 //! when its own disk hangs.
 //!
-//! **Timing** can follow the network (modules `timing` and `adapting`). **Flow control** is by bytes
+//! **Timing** can follow the network (modules `timing` and `adaptive_timeout`). **Flow control** is by bytes
 //! in flight (`window`, `pipeline`). A voter that has **lost entries** abstains until it has fetched
 //! them again (`repairing`).
 //!
@@ -73,7 +73,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
-mod adapting;
+mod adaptive_timeout;
 mod command;
 mod election;
 mod entries;

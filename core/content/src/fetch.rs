@@ -7,7 +7,7 @@ use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time};
 use quorate_store::hash::Hash;
 
-use super::shape::{Part, Shape};
+use super::layout::{Part, Shape};
 use super::{ASKED, FIND_MS, LINGER_MS, MAX_READERS, MAX_WANTED, PATIENCE_MS, RETURN_MS, SEEK_MS};
 
 /// The fetch of one blob. It lingers briefly after the last reader was served, to remember the

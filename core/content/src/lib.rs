@@ -3,7 +3,7 @@
 //! **Overview.** An entry holds a [reference](quorate_store::reference), which is a hash and a
 //! length. Any node may store the bytes, and a reader fetches only the parts that it reads. Each
 //! part can be verified independently, by a chain of hashes up to the hash in the entry
-//! ([`shape`]). The sender therefore does not need to be trusted, and unverified data is never
+//! ([`layout`]). The sender therefore does not need to be trusted, and unverified data is never
 //! stored or forwarded.
 //!
 //! **Finding a provider.** A node queries its connected peers, [`ASKED`] at a time, until one
@@ -50,10 +50,10 @@ extern crate alloc;
 extern crate quorate_machine;
 
 mod fetch;
+pub mod layout;
 pub mod planted;
 pub mod reading;
 pub mod scrub;
-pub mod shape;
 #[cfg(test)]
 mod tests;
 
@@ -66,7 +66,7 @@ use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
 
 use fetch::Fetch;
-use shape::{Part, Shape};
+use layout::{Part, Shape};
 
 /// Maximum number of peers that are queried for a blob at the same time.
 pub const ASKED: usize = 3;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_store::hash::Hash;
 
-use super::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS, Shape, hashes};
+use super::layout::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS, Shape, hashes};
 
 /// Read-ahead limit: the maximum number of runs (consecutive groups) that are in flight or
 /// buffered.

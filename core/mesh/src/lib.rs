@@ -2,8 +2,8 @@
 //! and the node routes messages between them.
 //!
 //! [`handshake`] authenticates a peer, and [`detector`] detects its failure. [`sync`] finds the
-//! differences between two replicas, using [`iblt`], and [`hunt`] bisects a forked chain to find
-//! the first divergence. [`transfer`] sends entries, [`gap`] requests missing ones, and [`spread`]
+//! differences between two replicas, using [`iblt`], and [`bisect`] bisects a forked chain to find
+//! the first divergence. [`transfer`] sends entries, [`gap`] requests missing ones, and [`gossip`]
 //! gossips new ones. A [`ticket`] contains what a new node needs to join. In a mesh too large to be
 //! fully connected, the [`overlay`] chooses each node's neighbours, and [`providers`] tracks which
 //! nodes have which content. [`lan`] discovers peers on a local network without configured
@@ -19,6 +19,7 @@ extern crate alloc;
 extern crate quorate_machine;
 
 pub mod audit;
+pub mod bisect;
 pub mod bootstrap;
 pub mod class;
 pub mod contact;
@@ -26,8 +27,8 @@ pub mod detector;
 #[doc(hidden)]
 pub mod dial;
 pub mod gap;
+pub mod gossip;
 pub mod handshake;
-pub mod hunt;
 pub mod iblt;
 pub mod lan;
 pub mod mux;
@@ -36,7 +37,6 @@ pub mod planted;
 pub mod providers;
 #[doc(hidden)]
 pub mod queues;
-pub mod spread;
 pub mod sync;
 pub mod ticket;
 pub mod transfer;

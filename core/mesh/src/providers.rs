@@ -30,7 +30,7 @@
 //! **Alternatives.** Kademlia stores provider records on the twenty nodes nearest to a key. Every
 //! lookup and refresh must dial those nodes, and an attacker who invites nodes for the purpose can
 //! surround the key. Kademlia would be better for millions of constantly changing keys. Unlike
-//! entries in [`spread`](crate::spread), announcements are pushed eagerly, because they are hardly
+//! entries in [`gossip`](crate::gossip), announcements are pushed eagerly, because they are hardly
 //! larger than an IHAVE.
 //!
 //! The parent checks that an announcement's node is a member before passing the announcement in.
@@ -52,13 +52,13 @@ pub use message::{
 };
 pub use table::MAX_ANNOUNCEMENTS;
 
+mod announcement;
 mod message;
-mod own;
 mod table;
 #[cfg(test)]
 mod tests;
 
-use own::OwnAnnouncement;
+use announcement::OwnAnnouncement;
 use table::{BUCKETS, Table};
 
 /// Default time to live of an announcement, in milliseconds.

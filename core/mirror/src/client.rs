@@ -6,8 +6,8 @@
 //! that refuses or does not respond is retried with exponential backoff. A mirror's signed
 //! statements are persisted, so that the owner can prove what it was promised.
 
+mod lease;
 mod secondary;
-mod side;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -19,9 +19,9 @@ use quorate_store::hash::Hash;
 use super::StepContext;
 use super::message::{Body, Command, Event, Message, MirrorNotification, Selection, Using};
 use super::statement::{Signed, Statement};
+use lease::OwnStore;
+pub use lease::Side;
 use secondary::SecondaryStores;
-use side::OwnStore;
-pub use side::Side;
 
 /// Maximum number of mirrors that a node can use.
 pub const MAX_MIRRORS: usize = 16;

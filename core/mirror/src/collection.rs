@@ -18,7 +18,7 @@ use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
-use super::books::{Account, Books, MirroredStore, Reason};
+use super::accounting::{Account, Books, MirroredStore, Reason};
 
 /// One step of an eviction plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

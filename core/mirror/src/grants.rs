@@ -12,7 +12,7 @@ use quorate_mesh::contact::Contact;
 use quorate_store::store::Founding;
 use serde::{Deserialize, Serialize};
 
-use crate::books::{Lease, Trust};
+use crate::accounting::{Lease, Trust};
 use crate::tokens::Tokens;
 
 /// The owners that a mirror admits on its own grounds.

@@ -19,10 +19,10 @@
 //!  │ ◀────  Notice { what was evicted, and why }, signed, repeated until acknowledged
 //! ```
 //!
-//! - [`books`]: accounting of stores, leases and quotas. A quota is a reservation, so no owner is
+//! - [`accounting`]: accounting of stores, leases and quotas. A quota is a reservation, so no owner is
 //!   starved.
 //! - [`collection`]: eviction, which removes only stores that are unleased or over their owner's
-//!   quota. `demand` raises the priority of those that are being read.
+//!   quota. `read_priority` raises the priority of those that are being read.
 //! - [`clock`]: leases expire by the mirror's own clock, which cannot be set.
 //! - [`statement`]: the statements that mirrors sign. [`tokens`]: admission by mirror token.
 //!   [`audit`]: proofs of storage.
@@ -46,19 +46,19 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod accounting;
 pub mod audit;
-pub mod books;
 pub mod bucket;
 mod client;
 pub mod clock;
 pub mod collection;
-mod demand;
 #[doc(hidden)]
 pub mod grants;
 pub mod inventory;
 mod ledger;
 mod message;
 pub mod planted;
+mod read_priority;
 mod server;
 pub mod statement;
 pub mod survey;
@@ -76,7 +76,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 
-use books::{Books, Reason, Terms};
+use accounting::{Books, Reason, Terms};
 use client::Client;
 use clock::MirrorClock;
 use ledger::Ledger;
@@ -358,7 +358,7 @@ impl Machine for Mirror {
 /// Answers a request for mirroring with a refusal, because this node is not a mirror.
 fn refuse(step: &mut StepContext<'_>, from: NodeId, message: &Message) {
     if let Message::Ask { serial, .. } = message {
-        let (serial, reason) = (*serial, books::Refusal::NoMirror);
+        let (serial, reason) = (*serial, accounting::Refusal::NoMirror);
         step.send(from, Message::Refused { serial, reason });
     }
 }

@@ -14,8 +14,8 @@ use quorate_store::identity::Identity;
 use quorate_store::store::Founding;
 use serde::{Deserialize, Serialize};
 
+use super::accounting::{Lease, Leaving, Reason, Refusal, Trust};
 use super::audit::{EntryPosition, Proof, Verdict};
-use super::books::{Lease, Leaving, Reason, Refusal, Trust};
 use super::grants::{Admissions, Leases};
 use super::statement::{Notice, Receipt, Signed};
 use super::tokens::Tokens;

@@ -19,12 +19,12 @@ use quorate_store::hash::Hash;
 use quorate_store::store::Founding;
 
 use super::StepContext;
+use super::accounting::{Books, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
 use super::audit::{EntryPosition, PLACES, Proof};
-use super::books::{Books, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
 use super::clock::MirrorClock;
 use super::collection::Going;
-use super::demand::Demand;
 use super::message::{Body, Command, Event, Eviction, Message, MirrorNotification};
+use super::read_priority::Demand;
 use super::statement::{MAX_TIPS, Receipt, Signed, Statement};
 use super::tokens::Tokens;
 
@@ -433,7 +433,7 @@ impl Server {
         let mine = left.is_some_and(|mirrored| {
             mirrored.leases.contains_key(&owner) || !predecessors.is_empty()
         });
-        let wanted = left.is_some_and(super::books::MirroredStore::is_leased);
+        let wanted = left.is_some_and(super::accounting::MirroredStore::is_leased);
         bug!(one_owner_deletes_for_all => {
             let others: Vec<NodeId> =
                 left.iter().flat_map(|mirrored| mirrored.owners()).map(|(owner, _)| owner).collect();

@@ -18,7 +18,7 @@ use quorate_store::hash::Hash;
 use quorate_store::identity::{Claim, Identity, Signature, Verify};
 use serde::{Deserialize, Serialize};
 
-use super::books::Reason;
+use super::accounting::Reason;
 
 /// The domain separation prefix of a signed statement.
 const FORMAT: &[u8] = b"quorate mirror statement 1";

@@ -14,11 +14,11 @@ use quorate_store::hash::Hash;
 use quorate_store::identity::{Identity, verify};
 use quorate_store::store::Founding;
 
-use super::audit::{ANSWER_MS, Verdict};
-use super::books::{
+use super::accounting::{
     Books, Lease, Leaving, MAX_LEASES, MAX_OWNERS, MAX_STORES, NEW_STORE_BYTES, Reason, Refusal,
     Terms, Trust,
 };
+use super::audit::{ANSWER_MS, Verdict};
 use super::statement::{Notice, Receipt, Signed, Statement};
 use super::{Command, Config, Event, Message, Using};
 

@@ -1,7 +1,7 @@
 //! Counters for monitoring. No decision depends on them.
 
 use quorate_machine::NodeId;
-use quorate_mesh::spread::tree;
+use quorate_mesh::gossip::tree;
 use quorate_mesh::{detector, providers};
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::sorted::SortedSet;
 use quorate_machine::{Input, NodeId, Time, WallTime};
-use quorate_mesh::spread::{News, Spread};
+use quorate_mesh::gossip::{News, Spread};
 use quorate_mesh::transfer::{self, PAGE_ENTRIES, Range, Transfer};
 use quorate_mesh::{gap, sync};
 use quorate_store::dag::SlotName;

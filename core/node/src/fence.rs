@@ -1,7 +1,7 @@
 //! When a host lifts the write fence although not every member has confirmed the node's chain.
 //!
 //! A write after that forks the chain if some member has a later entry of this node. The state machine
-//! never takes that risk by itself: see `own_chain`. An operator may, and so may a mobile client.
+//! never takes that risk by itself: see `write_fence`. An operator may, and so may a mobile client.
 
 use quorate_machine::NodeId;
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
-use quorate_mesh::hunt::{self, Answer};
+use quorate_mesh::bisect::{self, Answer};
 use quorate_store::entry::{Entry, SignedHeader};
 use quorate_store::sigchain::{Fork, ForkProof, MAX_PROOF_RUN};
 
@@ -23,23 +23,23 @@ impl Node {
     ) -> bool {
         let chain = self.store.as_ref().and_then(|store| store.chains().of(&author));
         let chain = chain.filter(|chain| self.peers.open.contains_key(&with) && chain.counts(seq));
-        let points = chain.map_or_default(|chain| hunt::begin(chain, seq));
+        let points = chain.map_or_default(|chain| bisect::begin(chain, seq));
         let asks = !points.is_empty();
         if asks {
-            step.fx.send(with, Message::Hunt(hunt::Message::Points { author, points }));
+            step.fx.send(with, Message::Hunt(bisect::Message::Points { author, points }));
         }
         asks
     }
 
-    pub(super) fn on_hunt(&mut self, step: &mut Step<'_>, from: NodeId, message: hunt::Message) {
+    pub(super) fn on_hunt(&mut self, step: &mut Step<'_>, from: NodeId, message: bisect::Message) {
         let Some(store) = &self.store else { return };
         match message {
-            hunt::Message::Points { author, points } => {
+            bisect::Message::Points { author, points } => {
                 let Some(chain) = store.chains().of(&author) else { return };
-                match hunt::answer(chain, &points) {
+                match bisect::answer(chain, &points) {
                     Answer::Nothing => {}
                     Answer::Points(points) => {
-                        let closer = hunt::Message::Points { author, points };
+                        let closer = bisect::Message::Points { author, points };
                         step.fx.send(from, Message::Hunt(closer));
                     }
                     // Limit concurrent branch reads, which are expensive to serve and cheap to
@@ -51,7 +51,7 @@ impl Node {
                     }
                 }
             }
-            hunt::Message::Story { author, seq, headers } => {
+            bisect::Message::Story { author, seq, headers } => {
                 if headers.len() > MAX_PROOF_RUN {
                     return self.disconnect(step, from, Disconnect::Malformed);
                 }
@@ -89,7 +89,7 @@ impl Node {
     ) {
         let headers = signed_headers(ours, &author, seq);
         if !headers.is_empty() && self.peers.open.contains_key(&peer) {
-            let story = hunt::Message::Story { author, seq, headers };
+            let story = bisect::Message::Story { author, seq, headers };
             step.fx.send(peer, Message::Hunt(story));
         }
     }

@@ -1,5 +1,5 @@
 //! Gossip of new entries. A small mesh pushes them to all peers. A large mesh announces them, or
-//! pushes them along a tree. See [`spread`](quorate_mesh::spread).
+//! pushes them along a tree. See [`gossip`](quorate_mesh::gossip).
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId};
 use quorate_mesh::gap;
-use quorate_mesh::spread::{self, Due, MAX_NEWS, MAX_NEWS_BYTES, MAX_WORD, News, Plan, Word, tree};
+use quorate_mesh::gossip::{self, Due, MAX_NEWS, MAX_NEWS_BYTES, MAX_WORD, News, Plan, Word, tree};
 use quorate_mesh::transfer::Range;
 use quorate_store::entry::Link;
 use quorate_store::store::Store;
@@ -76,7 +76,7 @@ impl Node {
         news: &[Bytes],
         from: NodeId,
     ) {
-        let (few, mut pushed) = (spread::is_few(news), SortedMap::<NodeId, Vec<Bytes>>::new());
+        let (few, mut pushed) = (gossip::is_few(news), SortedMap::<NodeId, Vec<Bytes>>::new());
         for (link, entry) in links.iter().zip(news) {
             for child in self.exchange.spread.pass_on((link.author, link.seq), from, few, step.cx) {
                 pushed.entry(child).or_default().push(entry.clone());
@@ -119,7 +119,7 @@ impl Node {
                 // catches up by sync.
                 let named = heights.into_iter().filter_map(|(prefix, height)| {
                     let author =
-                        spread::author_of(&prefix, |key| store.membership().first_from(key));
+                        gossip::author_of(&prefix, |key| store.membership().first_from(key));
                     Some((author?, height))
                 });
                 self.on_ihave(step, from, Word(named.collect()));

@@ -21,7 +21,7 @@
 //! - `sealing`: decrypting entries whose key arrives late, and distributing keys to members.
 //! - `keys`: rotating this node's key, and refusing peers whose key was revoked.
 //! - `votes`: removing a former mesh member from the cluster's voters.
-//! - `own_chain`: the write fence, which blocks writes while the node may be missing entries of its
+//! - `write_fence`: the write fence, which blocks writes while the node may be missing entries of its
 //!   own.
 //! - `data_dir`: what is distrusted in a copied directory. `rebuild`: what is kept of a damaged log.
 //!   `fence`: when an operator or a mobile client may lift the write fence.
@@ -70,7 +70,6 @@ mod links;
 mod log;
 mod message;
 mod neighbours;
-mod own_chain;
 pub mod planted;
 mod providing;
 mod reads;
@@ -84,6 +83,7 @@ pub mod secondary;
 mod snapshot;
 mod status;
 mod votes;
+mod write_fence;
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -98,7 +98,6 @@ use data::Exchange;
 use history::{History, ago};
 use links::Peers;
 use log::Log;
-use own_chain::{OwnChain, WriteFence};
 use quorate_cluster::cluster::{self, Cluster};
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_mesh::{detector, gap, handshake, overlay, sync};
@@ -109,6 +108,7 @@ use quorate_store::watch::Watches;
 use reads::{ReadPurpose, Reads};
 use sampling::SamplingConfig;
 use sealing::LateKeys;
+use write_fence::{OwnChain, WriteFence};
 
 pub use checkpoint::Proposal;
 pub use counters::{Counters, GossipCounters};

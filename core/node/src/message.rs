@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_cluster::cluster;
 use quorate_content as content;
 use quorate_machine::{NodeId, WallTime};
-use quorate_mesh::spread::{News, Word, tree};
-use quorate_mesh::{detector, gap, handshake, hunt, overlay, providers, sync, transfer};
+use quorate_mesh::gossip::{News, Word, tree};
+use quorate_mesh::{bisect, detector, gap, handshake, overlay, providers, sync, transfer};
 use quorate_store::checkpoint::{self, Certificate, LoadError, Part, PruneError, SnapshotError};
 use quorate_store::entry::Link;
 use quorate_store::hash;
@@ -40,7 +40,7 @@ pub enum Message {
     /// New entries, pushed by gossip.
     News(News),
     /// The bisection search for a fork in a chain.
-    Hunt(hunt::Message),
+    Hunt(bisect::Message),
     /// Proof that an author has signed two entries with the same sequence number.
     Proof(ForkProof),
     /// The listening addresses of members.

@@ -9,9 +9,9 @@
 use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId};
+use quorate_mesh::gossip::distance::MANY;
 use quorate_mesh::handshake::MAX_ADDRESS;
 use quorate_mesh::overlay;
-use quorate_mesh::spread::distance::MANY;
 
 use super::{Contact, Event, Message, Node, Step};
 

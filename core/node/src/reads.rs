@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
-use quorate_mesh::spread::News;
+use quorate_mesh::gossip::News;
 use quorate_store::entry::Entry;
 use quorate_store::hash::Hash;
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
-use quorate_mesh::{detector, spread, sync};
+use quorate_mesh::{detector, gossip, sync};
 use quorate_store::store::{Refusal, Sealing, WriteError};
 
 use super::{Contact, Disconnect, Node, WriteFence};
@@ -84,7 +84,7 @@ pub struct PeerStatus {
     /// The status of syncs with the peer.
     pub sync: Option<sync::Status>,
     /// The peer's gossip status.
-    pub news: spread::PeerStats,
+    pub news: gossip::PeerStats,
 }
 
 impl Node {

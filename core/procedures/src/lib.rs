@@ -7,7 +7,7 @@
 //!
 //! - [`Registry`] reads and writes the records of applications.
 //! - [`lifecycle`] starts and stops an application, and [`start`] decides whether a stopped one may start.
-//! - [`restore`] replaces its databases, while a [`mark`] keeps it from starting.
+//! - [`restore`] replaces its databases, while a [`restore_marker`] keeps it from starting.
 //! - [`backup`] ships its snapshots and increments, and deletes the expired ones.
 //! - [`release`] runs its release command, [`undo`] takes back one that has failed, and [`jobs`] runs its scheduled commands.
 //! - [`certificates`] orders the ingress's certificates, and [`secrets`] passes secrets on to other nodes.
@@ -33,11 +33,11 @@ pub mod history;
 pub mod jobs;
 mod keys;
 pub mod lifecycle;
-pub mod mark;
 pub mod planted;
 mod registry;
 pub mod release;
 pub mod restore;
+pub mod restore_marker;
 pub mod secrets;
 pub mod start;
 pub mod take_over;

@@ -8,7 +8,7 @@ use quorate_cluster::client::Connection;
 use quorate_cluster::cluster::Read;
 use quorate_machine::NodeId;
 
-use crate::mark::is_marked;
+use crate::restore_marker::is_marked;
 use crate::{Error, Refusal, Registry};
 
 /// What an operator asks for.

@@ -16,7 +16,7 @@
 //!
 //! **Prior work.** The design follows Samuel, Mathewson, Cappos and Dingledine, *Survivable Key
 //! Compromise in Software Update Systems* (2010), which became TUF: key thresholds, versions that
-//! only increase ([`floor`]), signatures that expire, and a client that notices when it receives
+//! only increase ([`anti_rollback`]), signatures that expire, and a client that notices when it receives
 //! nothing new (a *frozen* network). A change of the root keys is signed by both the old and the
 //! new set ([`maintainers`]). Unlike TUF, there is no repository and no timestamp role, only the
 //! maintainers' votes. A network therefore counts as frozen when its newest vote is old, and
@@ -34,7 +34,7 @@
 //! expired or changed, starts nothing. After a failed run the previous artifact is restored, and
 //! the failed hash is not run again under another name. While an action runs, newer proposals wait.
 //!
-//! [`waves`] explains the order in which nodes run, and `turn.rs` what a node does when a release
+//! [`waves`] explains the order in which nodes run, and `start_conditions.rs` what a node does when a release
 //! arrives during the previous rollout. The `backfill` module explains how a node that was down first
 //! backfills from all transports, and `history.rs` what a rollback returns to.
 #![no_std]
@@ -52,19 +52,19 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 
+pub mod anti_rollback;
 mod backfill;
-mod burst;
 pub mod certificate;
 mod config;
+mod deferred_verification;
 mod failures;
-pub mod floor;
 mod hex;
 mod history;
-pub mod kept;
 pub mod maintainers;
 mod message;
 pub mod nostr;
 mod outcome;
+pub mod persistent_state;
 pub mod planted;
 mod refusal;
 #[doc(hidden)]
@@ -73,29 +73,29 @@ pub mod report;
 mod reports;
 mod running;
 pub mod signal;
+mod start_conditions;
 pub mod tally;
 #[cfg(test)]
 mod tests;
-mod turn;
 pub mod waves;
 
+pub use anti_rollback::Floor;
 use backfill::Backfill;
 pub use backfill::{LISTEN_MOST_US, LISTEN_US};
-use burst::Burst;
 pub use certificate::Certificate;
 pub use config::Config;
-pub use floor::Floor;
-pub use kept::{PersistentState, Record};
+use deferred_verification::Burst;
 pub use maintainers::{Maintainers, Succession};
 pub use message::{Command, Event, RunError};
 pub use outcome::{MAX_INTERRUPTIONS, Outcome};
+pub use persistent_state::{PersistentState, Record};
 pub use refusal::{Refusal, Refusals};
 use report::{Report, SignedReport};
 pub use reports::MAX_PAGE;
 use reports::Reports;
 use signal::{Proposal, ProposalId, Signal};
+use start_conditions::StartDecision;
 use tally::TallyResult;
-use turn::StartDecision;
 use waves::Waves;
 
 /// Maximum time by which a vote may be ahead of this node's clock, in seconds. A later vote is
@@ -143,7 +143,7 @@ pub struct Quorum {
     frozen: bool,
     /// The rollout whose earlier waves are healthy, and since when.
     healthy_since: Option<(ProposalId, Time)>,
-    /// The last proposal to reach a quorum on this node, and when it did: see `turn.rs`.
+    /// The last proposal to reach a quorum on this node, and when it did: see `start_conditions.rs`.
     quorate_since: Option<(ProposalId, Time)>,
     /// The backfill from the transports, while it is in progress.
     backfill: Option<Backfill>,

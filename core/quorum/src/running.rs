@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
-use super::kept::Run;
+use super::persistent_state::Run;
 use super::report::{Publication, Report, SignedReport};
 use super::signal::{Artifact, ProposalId};
 use super::{Certificate, Event, Outcome, Quorum, Record, RunError, Stage, StepContext};

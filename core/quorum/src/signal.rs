@@ -106,7 +106,7 @@ pub struct Proposal {
     pub artifact: Artifact,
     /// The genesis, if the action is a reboot.
     pub genesis: Option<Genesis>,
-    /// The version that this proposal reverts, if it is a rollback: see [`super::floor`].
+    /// The version that this proposal reverts, if it is a rollback: see [`super::anti_rollback`].
     pub rollback_of: Option<Version>,
 }
 

@@ -366,7 +366,7 @@ fn every_prefix_of_the_log_restores_the_state_and_runs_nothing_twice() {
         for id in runs(&events) {
             assert!(!started.contains(&id), "after {cut} records {id} runs again");
         }
-        assert!(again.quorum.kept().runs.values().all(kept::Run::is_through));
+        assert!(again.quorum.kept().runs.values().all(persistent_state::Run::is_through));
     }
     let mut whole = Quorum::new(config([100, 101]));
     whole.restore(Record::Checkpoint(Arc::new(host.quorum.kept().clone())));

@@ -14,7 +14,7 @@
 //!   last position. When it started, none of the other running nodes had reported (a node that has
 //!   reported is finished, and runs nothing twice), so there are fewer than N of them. No clock is
 //!   involved, and a lost node occupies its slot until an operator marks it as away. This holds
-//!   within one rollout. `turn.rs` describes how a node treats an earlier rollout with a different
+//!   within one rollout. `start_conditions.rs` describes how a node treats an earlier rollout with a different
 //!   order that is still in progress.
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -34,8 +34,8 @@ use crate::deploys::Deploys;
 use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Task};
-use crate::overtime::{self, AwaitedStop};
 use crate::ring;
+use crate::stop_extension::{self, AwaitedStop};
 use crate::stops::StopRecords;
 use crate::zones::Zones;
 
@@ -425,7 +425,7 @@ impl Application {
                 zone_lease: self.zones.lease(),
                 has_overtime: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
                     && self.stops.is_recorded(io.me())
-                    && overtime::is_honoured(shared.view, io.app, io.me()),
+                    && stop_extension::is_honoured(shared.view, io.app, io.me()),
                 awaited_stop: AwaitedStop::of(shared.view, io.app, io.me()),
             };
             news = election.poll(io, conditions, &mut self.departures);

@@ -4,7 +4,7 @@
 //! application again, because the application may have been handed to another zone in the meantime,
 //! and that zone saw that the lock was free. The program then runs until the earlier of two leases
 //! ends: the lock's and the zone witness's.
-//! A stop that is in progress gets [more time](crate::overtime).
+//! A stop that is in progress gets [more time](crate::stop_extension).
 
 use alloc::vec::Vec;
 
@@ -18,8 +18,8 @@ use quorate_machine::Time;
 use crate::RETRY_MS;
 use crate::io::Io;
 use crate::message::Notice;
-use crate::overtime::{AwaitedStop, Deferral, Overtime};
 use crate::registry::{Get, List};
+use crate::stop_extension::{AwaitedStop, Deferral, Overtime};
 
 /// A program is stopped when this many milliseconds of the lease from its zone witness remain. It
 /// starts only with twice as many.

@@ -7,7 +7,7 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::lifecycle::agent::{Command, Office};
 use quorate_core::apps::record::{App, Card, Key, Moved, encode};
-use quorate_core::apps::ring::{RingInput, words::FromProgram};
+use quorate_core::apps::ring::{RingInput, protocol::FromProgram};
 use quorate_core::apps::values::{Id, Mode, Name, Span};
 
 use crate::stage::Stage;

@@ -2,7 +2,7 @@
 //! is missing parts, or stalls.
 
 use bytes::Bytes;
-use quorate_core::content::shape::{GROUP_BYTES, Part, Shape};
+use quorate_core::content::layout::{GROUP_BYTES, Part, Shape};
 use quorate_core::content::{Command, Content, Event, Message};
 use quorate_core::hash::Hash;
 use quorate_core::identity::Identity;

@@ -1,7 +1,7 @@
 //! Large meshes, with the threshold lowered to a few members: neighbours, lazy push, member
 //! sampling, and providers.
 
-use quorate_core::content::{self, shape::Part};
+use quorate_core::content::{self, layout::Part};
 use quorate_core::hash::Hash;
 use quorate_core::node::{Command, Message};
 use quorate_core::store::Change;

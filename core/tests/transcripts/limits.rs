@@ -1,11 +1,11 @@
 //! Boundary tests of the limits on input from peers and from local clients.
 
+use quorate_core::gossip::{MAX_NEWS, MAX_WORD, Word};
 use quorate_core::machine::NodeId;
 use quorate_core::node::{
     Command, Contact, Disconnect, Event, MAX_WAITING_WRITES, Message, SMALL_MESH,
 };
 use quorate_core::overlay::LINKS;
-use quorate_core::spread::{MAX_NEWS, MAX_WORD, Word};
 use quorate_core::store::{Change, WriteError};
 use quorate_core::transfer::{self, PAGE_ENTRIES};
 

@@ -4,7 +4,7 @@
 use quorate_core::entry::Entry;
 use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::WallTime;
-use quorate_core::mirror::books::{NEW_STORE_BYTES, Terms, Trust};
+use quorate_core::mirror::accounting::{NEW_STORE_BYTES, Terms, Trust};
 use quorate_core::mirror::statement::{Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
 use quorate_core::mirror::{

@@ -92,7 +92,7 @@ impl Host for Nodes {
             Message::Providers(message) => brief.of(message),
             Message::Overlay(message) => brief.of(message),
             Message::Content(message) => brief.of(message),
-            Message::Tree(quorate_core::spread::tree::Message::Brief(heights)) => {
+            Message::Tree(quorate_core::gossip::tree::Message::Brief(heights)) => {
                 let heights: Vec<u64> = heights.iter().map(|(_, height)| *height).collect();
                 format!("Brief {heights:?}")
             }

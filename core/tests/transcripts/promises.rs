@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use quorate_core::checkpoint::PruneError;
 use quorate_core::entry::Newcomers;
+use quorate_core::gossip::News;
 use quorate_core::hash::Hash;
 use quorate_core::hlc::MAX_DRIFT_MS;
 use quorate_core::identity::{Identity, verify};
@@ -14,7 +15,6 @@ use quorate_core::node::{
     CATCH_UP_WAIT_MAX_MS, CATCH_UP_WAIT_MS, Command, Contact, Event, JoinError, LONG_CUT_MS,
     MAX_STRIKES, Message, Notice, OWN_TIP_WAIT_MS, Plan, STRIKES_MS,
 };
-use quorate_core::spread::News;
 use quorate_core::store::{Change, Founding, Outcome, Store, WriteError};
 use quorate_core::value::{self, Found};
 

@@ -2,9 +2,9 @@
 //! with flow control.
 
 use bytes::Bytes;
+use quorate_core::gossip::{MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Spread};
 use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::{NodeId, Time, WallTime};
-use quorate_core::spread::{MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Spread};
 use quorate_core::store::{Change, Founding, Store};
 use quorate_core::transfer::{
     FIRST_PAGE_BYTES, LEAST_BYTES_PER_MS, Message, Range, STALL_MS, Transfer, WINDOW,

@@ -1,14 +1,14 @@
 //! Human-readable formatting of messages for transcripts.
 
 use bytes::Bytes;
+use quorate_core::bisect::Message as Hunt;
 use quorate_core::entry::{Entry, Link, Op, SignedHeader};
+use quorate_core::gossip::Word;
 use quorate_core::handshake::{Introduction, Message as Handshake};
 use quorate_core::hash::Hash;
-use quorate_core::hunt::Message as Hunt;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::node::{Disconnect, Message, Notice};
-use quorate_core::spread::Word;
 use quorate_core::store::Store;
 use quorate_core::sync::{Body, WireTip};
 use quorate_core::value::{Found, Reading, read};

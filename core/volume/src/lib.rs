@@ -31,13 +31,13 @@ mod job;
 mod log;
 mod message;
 mod overlay;
-pub mod pace;
 mod patch;
 pub mod planted;
 mod recovery;
 mod replica;
 pub mod retention;
 mod store;
+pub mod throttle;
 mod tree;
 mod undo;
 

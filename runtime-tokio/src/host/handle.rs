@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
 use crate::disk::storage::StorageError;
-use crate::host::edge::{Actions, Edge};
+use crate::host::delegate::{Actions, Edge};
 use crate::net::frame::WireError;
 pub use crate::net::metrics::{
     ConnectionMetrics, LinkMetrics, Metrics, Offence, Traffic, Unreached,

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 
 use crate::disk::files;
 use crate::disk::storage::Storage;
-use crate::host::edge::SnapshotWriter;
+use crate::host::delegate::SnapshotWriter;
 
 /// File signature. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"quorIMG\x01";

@@ -43,7 +43,7 @@ use tracing::{debug, info, warn};
 use crate::disk::journal::Journal;
 use crate::disk::storage::{CompactError, Corrupted, Storage, StorageError};
 use crate::durations::Durations;
-use crate::host::edge::ReadCallback;
+use crate::host::delegate::ReadCallback;
 use crate::host::image::IndexSnapshots;
 use crate::net::frame::{Lane, LanePositions};
 

@@ -9,7 +9,7 @@
 //! A storage error stops the host, because it must not acknowledge anything that it cannot make
 //! durable.
 
-pub mod edge;
+pub mod delegate;
 pub mod handle;
 pub(crate) mod image;
 pub(crate) mod log;
@@ -36,7 +36,7 @@ use tracing::{Instrument, error, info, info_span};
 
 use crate::disk::journal::Journal;
 use crate::disk::storage::{Storage, StorageError};
-use crate::host::edge::Edge;
+use crate::host::delegate::Edge;
 pub use crate::host::handle::HostError;
 use crate::host::handle::{Handle, Request};
 use crate::host::log::{Done, Log, ReadDone};
@@ -48,12 +48,12 @@ use crate::host::recorder::Stepper;
 use crate::host::restore::restore;
 use crate::net::accept::Acceptor;
 use crate::net::connect::dial;
+use crate::net::dial::Dialler;
 use crate::net::frame::{Codec, LanePositions};
 use crate::net::handshakes::Handshakes;
 use crate::net::link::{Arrival, DialFailure, Inbox, LINK_QUEUE_BYTES};
 use crate::net::metrics::Metrics;
-use crate::net::reach::Dialler;
-use crate::net::rooms::Rooms;
+use crate::net::shared_listener::Rooms;
 use crate::net::tasks::Tasks;
 use crate::net::tls::Identity;
 pub use crate::net::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, KEEPALIVE};
@@ -108,7 +108,7 @@ pub struct Settings {
     /// The address to listen on, if any.
     pub listen: Option<String>,
     /// The name of this host's endpoint, if it shares another host's listener. See
-    /// [`rooms`](crate::net::rooms).
+    /// [`shared_listener`](crate::net::shared_listener).
     pub room: Option<String>,
     /// See [`MAX_CONNECTIONS`].
     pub max_connections: usize,

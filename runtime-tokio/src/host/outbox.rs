@@ -11,7 +11,7 @@ use quorate_mesh::queues::Outgoing;
 use tracing::{debug, info, warn};
 
 use crate::clock::Clock;
-use crate::host::edge::{Action, Actions, Edge};
+use crate::host::delegate::{Action, Actions, Edge};
 use crate::host::handle::DeferredReply;
 use crate::host::log::Log;
 use crate::host::random::random_u64;
@@ -20,7 +20,7 @@ use crate::net::closing::{CloseCounters, CloseReason};
 use crate::net::frame::{Codec, Lane, LanePositions, seal};
 use crate::net::link::{Connected, FULL_LINKS, Link, LinkTask, accepted_wins, peer_to_evict};
 use crate::net::metrics::{ConnectionMetrics, LinkMetrics, MAX_PAST_PEERS, Metrics, Traffic};
-use crate::net::rooms::greeting;
+use crate::net::shared_listener::greeting;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 

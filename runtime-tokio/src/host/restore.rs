@@ -6,7 +6,7 @@ use tracing::{debug, error, warn};
 
 use crate::disk::journal::Journal;
 use crate::disk::storage::{Checked, Corrupted, Storage, StorageError, catch_corruption};
-use crate::host::edge::Edge;
+use crate::host::delegate::Edge;
 use crate::host::handle::HostError;
 use crate::host::image::{self, IndexSnapshots};
 use crate::net::frame::{Codec, Lane};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate_content::shape::Shape;
+use quorate_content::layout::Shape;
 use quorate_mirror::Mirror as Machine;
 use quorate_mirror::inventory::Inventory;
 use quorate_store::hash::Hash;
@@ -15,7 +15,7 @@ use quorate_store::store::Founding;
 use super::Mirror;
 use super::blobs::{BlobStatus, MirroredBlobs, ReadOutcome};
 use super::bucket::{Bucket, Folder, Reply, decode, encode};
-use super::keeper::{Maintenance, OpenStore};
+use super::reconciler::{Maintenance, OpenStore};
 use crate::disk::files;
 use crate::host::handle::Stopped;
 use crate::host::secret;
@@ -161,7 +161,7 @@ async fn claim(target: &Bucket, file: &Path) -> io::Result<bool> {
 fn read_part(
     blobs: &MirroredBlobs,
     content: Hash,
-    part: quorate_content::shape::Part,
+    part: quorate_content::layout::Part,
 ) -> Reply<'_, Bytes> {
     Box::pin(async move {
         let why = match blobs.read(content, part).await {

@@ -16,7 +16,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use quorate_content::Command as Content;
-use quorate_content::shape::{Part, Shape};
+use quorate_content::layout::{Part, Shape};
 use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_mirror::Command;
 use quorate_mirror::inventory::{Inventory, Item, Update};
@@ -37,9 +37,9 @@ use crate::disk::damage::is_unreadable;
 use crate::disk::files;
 use crate::host::handle::Handle;
 use crate::node::Node;
+use crate::node::blobs::reconciler::{fetch, set_served};
 use crate::node::content::ContentError;
-use crate::node::content::shelf::{BlobStore, read_for_peer};
-use crate::node::long::keep::{fetch, set_served};
+use crate::node::content::blob_store::{BlobStore, read_for_peer};
 use crate::task;
 
 const INVENTORY_FILE: &str = "inventory";

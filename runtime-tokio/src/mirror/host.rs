@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
-use crate::host::edge::{Actions, Edge};
+use crate::host::delegate::{Actions, Edge};
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 use crate::net::peer_keys::PeerKeys;
 

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_content::shape::{BLOCK_GROUPS, Part, Shape, hashes};
+use quorate_content::layout::{BLOCK_GROUPS, Part, Shape, hashes};
 use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
 use quorate_mirror::inventory::{Inventory, Item, MAX_ITEMS, PAGE_ITEMS, Update};
@@ -25,7 +25,7 @@ use tracing::debug;
 
 use super::blobs::{BlobStatus, MirroredBlobs, ReadOutcome};
 use crate::host::random::random_u64;
-use crate::net::rooms;
+use crate::net::shared_listener;
 use crate::net::streams::{Stream, Streams};
 use crate::node::Node;
 
@@ -111,7 +111,7 @@ struct Client<'a> {
 
 impl Client<'_> {
     async fn request(&self, request: Request) -> io::Result<Response> {
-        let address = format!("{}/{ROOM}", rooms::split(&self.mirror.address).0);
+        let address = format!("{}/{ROOM}", shared_listener::split(&self.mirror.address).0);
         let exchange = async {
             let mut stream = self.streams.open(&address, self.mirror.node).await?.in_bulk();
             send(&mut stream, &(self.store, request)).await?;

@@ -5,10 +5,10 @@
 //! around it are:
 //!
 //! - [`host`]: persists its records and dispatches its events.
-//! - [`keeper`]: runs the mirrored stores. Each is an ordinary node with its own host and record
-//!   log, and shares the node's listener (see [`rooms`](crate::net::rooms)).
-//! - `wall`: enforces each store's disk quota.
-//! - `own`: reports the state of this node's own stores to the control plane.
+//! - [`reconciler`]: runs the mirrored stores. Each is an ordinary node with its own host and record
+//!   log, and shares the node's listener (see [`shared_listener`](crate::net::shared_listener)).
+//! - `quota`: enforces each store's disk quota.
+//! - `owner`: reports the state of this node's own stores to the control plane.
 //! - `listing`: members tell a mirror which blobs to keep. `blobs`: the mirror fetches and serves them.
 //! - [`bucket`]: keeps the stores in an object store. `sharing`: the trust and the leases there.
 //! - `backup`: copies all of it to a folder.
@@ -24,12 +24,12 @@ mod backup;
 mod blobs;
 pub mod bucket;
 pub mod host;
-pub mod keeper;
 mod listing;
-mod own;
+mod owner;
+mod quota;
+pub mod reconciler;
 mod sharing;
 mod tokens;
-mod wall;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -39,7 +39,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::{NodeId, WallTime};
-use quorate_mirror::books::Terms;
+use quorate_mirror::accounting::Terms;
 use quorate_mirror::statement::{Signed, Statement, Token};
 use quorate_mirror::tokens::Tokens;
 use quorate_mirror::{AUDIT_EVERY_MS, Command, Config, Event, Mirror as Machine};
@@ -56,7 +56,7 @@ use crate::disk::damage::{Finding, Repair};
 use crate::disk::storage::{FILE_NAME, Probe, Storage, StorageError};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings, Setup, Starting};
-use crate::net::rooms::Rooms;
+use crate::net::shared_listener::Rooms;
 use crate::net::streams::Streams;
 use crate::net::tls::TlsError;
 use crate::net::{Net, TokioNet};
@@ -68,13 +68,13 @@ pub use blobs::BlobStatus;
 use bucket::{Bucket, BucketStatus, ObjectStore};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
-pub(crate) use keeper::Maintenance;
-use keeper::{MaintenanceRequest, MirrorContext, MirrorReconciler, OpenStore, SurveyError};
-use own::Owner;
+use owner::Owner;
+use quota::MirrorDisk;
+pub(crate) use reconciler::Maintenance;
+use reconciler::{MaintenanceRequest, MirrorContext, MirrorReconciler, OpenStore, SurveyError};
 use sharing::Sharing;
 pub use tokens::TokenError;
 use tokens::TokenList;
-use wall::MirrorDisk;
 
 /// Name of the control plane's directory inside a node's data directory.
 pub const DIR: &str = "reception";
@@ -217,9 +217,9 @@ impl Mirror {
             // Load the tokens before any owner is admitted. Admission starts only after the disk
             // scan.
             handle.command(Command::Tokens(tokens.get().await)).await.map_err(SurveyError::from)?;
-            let dir = data.join(keeper::DIR);
+            let dir = data.join(reconciler::DIR);
             let unusable = |error| SurveyError::Io { dir: dir.clone(), error };
-            keeper::check_bucket(&dir, bucket.as_deref()).await.map_err(unusable)?;
+            reconciler::check_bucket(&dir, bucket.as_deref()).await.map_err(unusable)?;
             if let Some(bucket) = &bucket {
                 sharing::take_over(bucket, &handle, &tokens).await.map_err(unusable)?;
                 let sharing = Sharing::new(Arc::clone(bucket), handle.clone());
@@ -491,5 +491,5 @@ fn open(dir: &Path) -> Result<Storage, MirrorError> {
 #[doc(hidden)]
 #[must_use]
 pub fn replica_address(mirror: &str, store: &quorate_store::hash::Hash) -> String {
-    format!("{mirror}/{}", crate::node::keep::endpoint_of(store))
+    format!("{mirror}/{}", crate::node::mirrored::endpoint_of(store))
 }

@@ -10,11 +10,11 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::net::closing::{CloseCounters, CloseReason};
+use crate::net::dial::refusal;
 use crate::net::handshakes::Handshakes;
 use crate::net::link::{Arrival, Connected, Inbox};
 use crate::net::mux::{ConnectionInfo, IncomingStreams, Stream};
-use crate::net::reach::refusal;
-use crate::net::rooms::{Rooms, read_endpoint_name, route_all};
+use crate::net::shared_listener::{Rooms, read_endpoint_name, route_all};
 use crate::net::tasks::{Tasks, spawn};
 use crate::net::tls::{self, Identity};
 use crate::net::{Listener, Liveness};

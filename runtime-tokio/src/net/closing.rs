@@ -42,7 +42,7 @@ close_reasons! {
     WrongPeer => "wrong_peer",
     /// The peer has our own key: it is this host, or another host with a copy of the key.
     SelfConnection => "self_connection",
-    /// The connection addressed an endpoint that does not exist here. See [`rooms`](crate::net::rooms).
+    /// The connection addressed an endpoint that does not exist here. See [`shared_listener`](crate::net::shared_listener).
     NoSuchRoom => "no_such_room",
     /// The application's edge did not admit the peer.
     NotAdmitted => "not_admitted",

@@ -5,7 +5,7 @@
 //! a stream immediately. A peer that does not support multiplexing gets one connection per stream.
 //!
 //! After the TLS handshake the dialling host decides whether to keep the stream. It confirms with a
-//! first frame, which also names the endpoint (see [`crate::net::rooms`]); until then the accepting host
+//! first frame, which also names the endpoint (see [`crate::net::shared_listener`]); until then the accepting host
 //! does not register the peer. A host that finds that it has dialled itself, or a peer that is
 //! already linked, can therefore hang up without disturbing existing links. One timeout covers
 //! everything up to that frame, and the number of concurrent handshakes is limited: see
@@ -18,11 +18,11 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use crate::net::closing::CloseReason;
+use crate::net::dial::{Dialler, tls_handshake, unreachable};
 use crate::net::link::{Connected, DialFailure};
 use crate::net::mux::{Connection, ConnectionInfo, IncomingStreams, MuxStream, Stream};
-use crate::net::reach::{Dialler, tls_handshake, unreachable};
 use crate::net::relay;
-use crate::net::rooms::{self, route_all};
+use crate::net::shared_listener::{self, route_all};
 use crate::net::tasks::spawn;
 use crate::net::tls;
 use crate::net::{Net, first_of, no_address};
@@ -44,7 +44,8 @@ pub(crate) async fn dial<N: Net>(
     }
     let answers = AtomicBool::new(false);
     let attempt = async {
-        let found = net.resolve(rooms::split(&target.addr).0).await.map_err(unreachable)?;
+        let found =
+            net.resolve(shared_listener::split(&target.addr).0).await.map_err(unreachable)?;
         let reach = async |at: String| {
             let stream = net.connect(&at).await.map_err(unreachable)?;
             answers.store(true, Ordering::Relaxed);

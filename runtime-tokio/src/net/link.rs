@@ -28,7 +28,7 @@ pub use crate::net::closing::CloseReason;
 use crate::net::frame::{Codec, FrameError, FrameReader, HEADER_BYTES};
 use crate::net::metrics::Offence;
 use crate::net::mux::{Priority, Stream};
-use crate::net::tally::Tally;
+use crate::net::traffic::Tally;
 use crate::task;
 
 /// Default limit on the bytes of frames queued for one peer. A link's memory use is at most this

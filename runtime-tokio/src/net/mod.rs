@@ -11,6 +11,7 @@
 pub(crate) mod accept;
 pub(crate) mod closing;
 pub(crate) mod connect;
+pub(crate) mod dial;
 pub mod frame;
 pub(crate) mod handshakes;
 pub(crate) mod interfaces;
@@ -20,13 +21,12 @@ pub mod messages;
 pub(crate) mod metrics;
 pub(crate) mod mux;
 pub(crate) mod peer_keys;
-pub(crate) mod reach;
 pub(crate) mod relay;
-pub mod rooms;
+pub mod shared_listener;
 pub mod streams;
-pub(crate) mod tally;
 pub(crate) mod tasks;
 pub mod tls;
+pub(crate) mod traffic;
 pub(crate) mod upload;
 
 use std::fmt::Debug;

@@ -7,7 +7,7 @@
 //! until the accepting side has written something, the connection closes with its last stream.
 //! Multiplexing therefore does not let unknown peers hold more connections open.
 //!
-//! If both ends dial simultaneously, only [one connection](crossing) remains. Unread data on all
+//! If both ends dial simultaneously, only [one connection](simultaneous_dial) remains. Unread data on all
 //! connections together is limited by a [`budget`].
 
 use std::fmt;
@@ -32,21 +32,21 @@ use tracing::{Instrument, debug};
 
 use crate::net::Liveness;
 use crate::net::metrics::Offence;
-use crate::net::tally::{Tallies, Tally};
 use crate::net::tls::{self, Identity};
+use crate::net::traffic::{Tallies, Tally};
 use crate::net::upload::{UploadLimiter, UploadSlot};
 use crate::task;
 
-pub(crate) use either::Stream;
 pub(crate) use flow::WeakConnections;
+pub(crate) use peer_stream::Stream;
 pub(crate) use stream::{MuxStream, Priority};
 
 mod budget;
-mod crossing;
-#[cfg(all(target_os = "linux", not(madsim)))]
-mod drained;
-mod either;
 mod flow;
+mod peer_stream;
+#[cfg(all(target_os = "linux", not(madsim)))]
+mod send_queue;
+mod simultaneous_dial;
 mod stream;
 
 /// Time without any stream after which a connection is closed.
@@ -298,7 +298,7 @@ impl Connections {
         lock(&self.0.lines).entry(line.0.ends.peer).or_default().push(line.clone());
         let expiry = identity.expiry(&stream);
         #[cfg(all(target_os = "linux", not(madsim)))]
-        let stream = drained::Drained::new(stream);
+        let stream = send_queue::Drained::new(stream);
         let (read, write) = tokio::io::split(stream);
         let slot = self.upload_slot(line.0.ends.peer);
         let carried = line.clone().run(read, (write, slot), pulse);

@@ -35,9 +35,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 
+use crate::net::dial::{Dialler, reach};
 use crate::net::mux::{Connection, ConnectionInfo, IncomingStreams, Stream};
-use crate::net::reach::{Dialler, reach};
-use crate::net::rooms::{greeting, route_all, route_stream};
+use crate::net::shared_listener::{greeting, route_all, route_stream};
 use crate::net::tls;
 use crate::net::{Net, first_of};
 use crate::task;

@@ -1,7 +1,7 @@
 //! Byte streams between nodes, separate from their links, for large transfers that must not delay
 //! messages.
 //!
-//! Each stream goes to a [named endpoint](crate::net::rooms) of the other node. It uses the connection
+//! Each stream goes to a [named endpoint](crate::net::shared_listener) of the other node. It uses the connection
 //! between the two nodes, and is encrypted and authenticated like a link.
 
 use std::io;
@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 use crate::net::closing::CloseReason;
 use crate::net::connect::dial;
+use crate::net::dial::Dialler;
 use crate::net::link::{Connected, DialFailure};
-use crate::net::reach::Dialler;
-use crate::net::rooms::{Rooms, greeting};
+use crate::net::shared_listener::{Rooms, greeting};
 use crate::net::tls::{Identity, TlsError};
 use crate::net::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, KEEPALIVE};
 use crate::net::{Liveness, TokioNet};

@@ -32,7 +32,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Node, NodeEdge};
-use crate::host::edge::Actions;
+use crate::host::delegate::Actions;
 use crate::host::handle::{Handle, Stopped};
 use crate::task;
 use crate::trace::{self, Span};

@@ -73,7 +73,7 @@ use crate::disk::storage::{
 };
 use crate::keys::file::{KeyFile, KeyFileError};
 use crate::keys::spare;
-use crate::node::content::shelf::{self, BlobStore};
+use crate::node::content::blob_store::{self, BlobStore};
 pub use old_journal::{OldJournal, has_lost_journal};
 pub use old_replicas::{OLD_REPLICA_FILE, trust_replicas};
 pub use rebuild::awaits_rebuild;
@@ -373,7 +373,7 @@ pub fn restore_key(path: &Path) {
 }
 
 fn open_blob_store(path: &Path) -> Result<BlobStore, DataDirError> {
-    BlobStore::open(path).map_err(|error| io_at(&path.join(shelf::DIR), error))
+    BlobStore::open(path).map_err(|error| io_at(&path.join(blob_store::DIR), error))
 }
 
 /// Returns the ID of the node in the directory at `path`. Works while another process has the

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cluster::ClusterError;
 use super::{Node, NodeEdge, NodeError};
-use crate::host::edge::Actions;
+use crate::host::delegate::Actions;
 use crate::net::relay::Members;
 
 /// Time that a requested sync waits for the first link to a peer.
@@ -440,7 +440,7 @@ impl Node {
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn block(&self, peer: NodeId, block: bool) -> Result<(), NodeError> {
         let act = move |edge: &mut super::NodeEdge,
-                        actions: &mut crate::host::edge::Actions<'_, _>| {
+                        actions: &mut crate::host::delegate::Actions<'_, _>| {
             edge.block(peer, block, actions);
         };
         Ok(self.handle.with_edge(act).await?)

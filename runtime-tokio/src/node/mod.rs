@@ -15,7 +15,7 @@
 //!
 //! - [`data_dir`]: the node's key and record log, and detection of a log that was rolled back.
 //! - [`read`]: reading keys. A result is returned only when the state that it shows is durable.
-//! - [`long`]: blobs, which are values too large for an entry.
+//! - [`blobs`]: blobs, which are values too large for an entry.
 //! - [`watch`]: change notifications. [`reader`]: resumable watches, for clients that may be
 //!   disconnected and continue at another node.
 //! - [`status`]: the node's status. [`recorder`]: its flight recorder.
@@ -24,21 +24,21 @@
 //!   an application that is active on only one node.
 
 pub(crate) mod address;
+pub mod blobs;
 mod capacity;
 pub mod cluster;
 mod codec;
 pub mod content;
 pub mod data_dir;
+mod delegate;
 pub mod diff;
-mod edge;
 pub mod follow;
-pub(crate) mod keep;
 pub mod keys;
 pub mod leadership;
 pub mod lifecycle;
 pub mod lock;
-pub mod long;
 pub(crate) mod mesh;
+pub(crate) mod mirrored;
 pub mod observe;
 pub mod peers;
 pub mod port;
@@ -74,14 +74,14 @@ use crate::host::HostError;
 use crate::host::handle::{Handle, Stopped};
 use crate::net::mux::WeakConnections;
 use crate::net::tls::TlsError;
-use crate::node::content::shelf::BlobStore;
+use crate::node::content::blob_store::BlobStore;
 use crate::node::content::{BlobRetention, Cache, ContentError, is_blob_sized};
 use crate::trace::{self, Span};
 
 use address::Addresses;
 
 pub use codec::NodeCodec;
-pub use edge::NodeEdge;
+pub use delegate::NodeEdge;
 pub use mesh::Synced;
 pub use progress::Progress;
 pub(crate) use start::SharedListener;

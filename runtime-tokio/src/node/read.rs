@@ -21,7 +21,7 @@ use quorate_store::store::Store;
 use quorate_store::value::{Found, read, standing};
 use tokio::sync::oneshot;
 
-use super::edge::entry_of;
+use super::delegate::entry_of;
 use super::{Node, NodeError};
 
 /// Key prefix for the points at which removed members' chains end in secondary stores. Several

@@ -15,11 +15,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::address::{Addresses, follow_listener, follow_machine};
+use super::blobs::reconciler::reconcile_blobs;
 use super::capacity::{self, Capacity};
 use super::data_dir::sources::SourcesWriter;
 use super::data_dir::{DataDir, OldJournal, rebuild};
 use super::keys::SharedKeys;
-use super::long::keep::reconcile_blobs;
 use super::progress::Progress;
 use super::reader::SnapshotCache;
 use super::recorder::RecorderSettings;
@@ -27,9 +27,9 @@ use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared};
 use crate::host::handle::Handle;
 use crate::host::{self, HostError, Running, Settings, Setup, Starting};
 use crate::net::Liveness;
-use crate::net::reach::Dialler;
+use crate::net::dial::Dialler;
 use crate::net::relay;
-use crate::net::rooms::Rooms;
+use crate::net::shared_listener::Rooms;
 use crate::net::tls;
 use crate::net::{Listener, Net, TokioNet};
 use crate::node::content::{BlobRetention, Cache};
@@ -470,7 +470,8 @@ async fn begin(
         // An offline node will never have peers, so it must not wait for them.
         handle.command(Command::TrustDisk).await?;
     }
-    let dial = move |_: &mut NodeEdge, actions: &mut crate::host::edge::Actions<'_, Machine>| {
+    let dial = move |_: &mut NodeEdge,
+                     actions: &mut crate::host::delegate::Actions<'_, Machine>| {
         peers.into_iter().for_each(|addr| actions.dial(addr, None));
     };
     if !alone {

@@ -14,7 +14,7 @@ use quorate_quorum::{Certificate, Event, Outcome, Quorum, Record};
 use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
 
-use crate::host::edge::{Actions, Edge};
+use crate::host::delegate::{Actions, Edge};
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 
 /// Number of events by which a slow subscriber can lag before it misses some.

@@ -63,7 +63,7 @@ use crate::disk::storage::{Corrupted, Probe, Storage, StorageError};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings as Limits, Setup, Starting};
 use crate::net::TokioNet;
-use crate::net::rooms::Rooms;
+use crate::net::shared_listener::Rooms;
 use crate::net::tls::TlsError;
 use crate::node::Node;
 use crate::task;

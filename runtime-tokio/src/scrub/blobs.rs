@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_content::shape::Shape;
+use quorate_content::layout::Shape;
 use quorate_store::hash::Hash;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -19,9 +19,9 @@ use super::step::{Cursor, Owner, RESTORE, Step, blocking};
 use crate::disk::damage::{self, Finding, Repair};
 use crate::mirror::Maintenance;
 use crate::node::Node;
+use crate::node::blobs::reconciler::fetch;
 use crate::node::content::ContentError;
-use crate::node::content::shelf::{StoredBlob, parse_hash};
-use crate::node::long::keep::fetch;
+use crate::node::content::blob_store::{StoredBlob, parse_hash};
 use crate::task;
 
 /// A longer fetch continues in the background, and its blob is reported as being repaired.

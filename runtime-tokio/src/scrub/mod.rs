@@ -16,10 +16,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::disk::storage::{FILE_NAME, Probe};
-use crate::mirror::keeper::DIR as MIRRORED;
+use crate::mirror::reconciler::DIR as MIRRORED;
 use crate::mirror::{Maintenance, Mirror};
 use crate::node::Node;
-use crate::node::content::shelf::{DIR as CONTENT, parse_hash};
+use crate::node::content::blob_store::{DIR as CONTENT, parse_hash};
 use crate::node::stores::{DIR as STORES, Stores};
 #[cfg(feature = "rollout")]
 use crate::rollout::Rollout;

@@ -144,7 +144,7 @@ async fn an_edge_reads_and_forgets_records() {
         Command::Emit(bodies.into_iter().map(text).collect::<Vec<_>>().join(" "))
     };
     let load = move |_: &mut crate::support::Probe,
-                     actions: &mut quorate_runtime_tokio::host::edge::Actions<
+                     actions: &mut quorate_runtime_tokio::host::delegate::Actions<
         '_,
         crate::support::Toy,
     >| {

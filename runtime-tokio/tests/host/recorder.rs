@@ -6,11 +6,11 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_capsule::{Capsule, Observed, Recordable, Verdict, catch, player, recorder};
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time};
-use quorate_runtime_tokio::host::edge::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Edge};
 use quorate_runtime_tokio::host::{self, FlightRecorder, HostError, Running, Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError};
-use quorate_runtime_tokio::net::rooms::Rooms;
+use quorate_runtime_tokio::net::shared_listener::Rooms;
 use serde::{Deserialize, Serialize};
 
 use crate::support::{HUNG, identity, memory};

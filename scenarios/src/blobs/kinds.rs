@@ -1,6 +1,6 @@
 //! The coverage marks that `content_pairs` must reach: every operation, command and event.
 
-use quorate_core::content::shape::Part;
+use quorate_core::content::layout::Part;
 use quorate_core::content::{Command, Event, Why};
 use quorate_sim::{joined, marks};
 

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_core::content::layout::{GROUP_BYTES, Part};
 use quorate_core::content::reading::Reading;
-use quorate_core::content::shape::{GROUP_BYTES, Part};
 use quorate_core::content::{Command, WINDOW};
 use quorate_sim::HostCx;
 use serde::{Deserialize, Serialize};

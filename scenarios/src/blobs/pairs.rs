@@ -1,7 +1,7 @@
 //! The blob operations that [`quorate_sim::pairs`] combines with faults. There are more peers than
 //! are queried at once, and few have each blob.
 
-use quorate_core::content::shape::GROUP_BYTES;
+use quorate_core::content::layout::GROUP_BYTES;
 use quorate_core::content::{ASKED, MAX_READERS, MAX_SERVED, MAX_WANTED, WINDOW};
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, ms, secs};

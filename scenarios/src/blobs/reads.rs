@@ -4,10 +4,10 @@
 //! A `Reading` verifies nothing itself, so the hashes here are just numbers and the data is zeros.
 
 use bytes::Bytes;
-use quorate_core::content::reading::{AHEAD, Reading};
-use quorate_core::content::shape::{
+use quorate_core::content::layout::{
     BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, RUN_GROUPS, Shape,
 };
+use quorate_core::content::reading::{AHEAD, Reading};
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::content::shape::Part;
+use quorate_core::content::layout::Part;
 use quorate_core::content::{
     Command, Content, Event, FIND_MS, MAX_FETCHES, MAX_READERS, MAX_SERVED, MAX_WANTED, Message,
     PATIENCE_MS, RETURN_MS, SLOWER_MS, STALL_MS, TRICKLE_MS, WINDOW, Why,

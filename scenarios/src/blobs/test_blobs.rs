@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use quorate_core::content::MAX_FETCHES;
-use quorate_core::content::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, Shape};
+use quorate_core::content::layout::{BLOCK_GROUPS, GROUP_BYTES, Part, Shape};
 use quorate_core::hash::Hash;
 
 /// Number of blobs that all scenarios read. The last has more groups than can be wanted at once.

@@ -1,6 +1,6 @@
 //! Named rollout scenarios.
 
-use quorate_core::quorum::kept::MAX_CERTIFICATES;
+use quorate_core::quorum::persistent_state::MAX_CERTIFICATES;
 use quorate_sim::{Fault, Kind, Loses, Plan, Rng, SimTime, Span, When, ms, secs};
 
 use super::process::{FAULTY_BEHAVIOURS, TransportBehaviour};

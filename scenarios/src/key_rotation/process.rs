@@ -3,9 +3,9 @@
 use std::convert::identity;
 
 use bytes::Bytes;
+use quorate_core::gossip::News;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Through, Time};
 use quorate_core::node::{Command, Event, Message, Node, Record};
-use quorate_core::spread::News;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Process {

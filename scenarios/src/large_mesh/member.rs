@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_core::cow::CowMap;
 use quorate_core::detector::{self, Detector};
 use quorate_core::gap::{self, Gaps};
+use quorate_core::gossip::{self, Due, Spread, Word, tree};
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effects, Input, Lift, Machine, Never, NodeId, Time, earliest};
 use quorate_core::overlay::{self, Overlay};
 use quorate_core::providers::{self, Providers};
-use quorate_core::spread::{self, Due, Spread, Word, tree};
 
 use super::messages::{MemberCommand, MemberEvent, MemberMessage, ServePolicy};
 
@@ -262,7 +262,7 @@ impl Member {
             MemberMessage::Tree(tree::Message::Brief(heights)) => {
                 for (prefix, to) in heights {
                     let first = |key: &NodeId| self.named.range(*key..).next().map(|(id, ())| *id);
-                    let author = spread::author_of(&prefix, first);
+                    let author = gossip::author_of(&prefix, first);
                     author.into_iter().for_each(|author| self.on_ihave(step, from, author, to));
                 }
             }

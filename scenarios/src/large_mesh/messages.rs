@@ -1,9 +1,9 @@
 //! The messages, commands and events of a [lightweight node](super::Member).
 
 use postcard::serialized_size;
+use quorate_core::gossip::{Word, tree};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
-use quorate_core::spread::{Word, tree};
 use quorate_core::{detector, gap, overlay, providers};
 
 /// Assumed size of an entry, corresponding to a 16-byte key and a 100-byte value.

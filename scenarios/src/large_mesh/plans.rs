@@ -4,8 +4,8 @@ pub(super) mod pairs;
 
 use std::collections::BTreeSet;
 
+use quorate_core::gossip::distance::MANY;
 use quorate_core::machine::sorted::SortedSet;
-use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
 use super::fuzz::{self, overlay_alone, providers_alone};

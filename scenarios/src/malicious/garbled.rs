@@ -3,15 +3,15 @@
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{self, Certificate, Checkpoint, root};
+use quorate_core::gossip::{MAX_NEWS, MAX_WORD, News, Word, tree};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::MAX_DRIFT_MS;
 use quorate_core::identity::Identity;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Message;
 use quorate_core::sigchain::{ForkProof, MAX_PROOF_RUN};
-use quorate_core::spread::{MAX_NEWS, MAX_WORD, News, Word, tree};
 use quorate_core::store::{Readers, Store};
-use quorate_core::{hunt, transfer};
+use quorate_core::{bisect, transfer};
 
 /// Number of kinds of garbled message.
 pub(crate) const GARBLED: u8 = 20;
@@ -39,14 +39,14 @@ pub(crate) fn garbled(
         6 | 7 => Message::Tree(tree::Message::Brief(vec![([0; 8], 0); MAX_WORD + more])),
         8 | 9 => {
             let headers = vec![Bytes::new(); MAX_PROOF_RUN + more];
-            Message::Hunt(hunt::Message::Story { author, seq: 1, headers })
+            Message::Hunt(bisect::Message::Story { author, seq: 1, headers })
         }
         LENGTHS => Message::Proof(ForkProof { left: entries(1), right: entries(1) }),
         ASKS => {
             // These requests are cheap to send and expensive to answer.
             let points = vec![(1, [0xee; 16])];
             let story =
-                Message::Hunt(hunt::Message::Points { author: store.founding().founder, points });
+                Message::Hunt(bisect::Message::Points { author: store.founding().founder, points });
             let root = store.rest().single().map_or(Hash::ZERO, |it| it.checkpoint.root);
             let page = Message::Checkpoint(checkpoint::Message::Want { root, after: None });
             return vec![story.clone(), story, page.clone(), page];

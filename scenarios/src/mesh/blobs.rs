@@ -5,7 +5,7 @@
 //! - At the end no reader is waiting, and no node holds an announcement of a non-member.
 
 use bytes::Bytes;
-use quorate_core::content::shape::Part;
+use quorate_core::content::layout::Part;
 use quorate_core::content::{Command as Order, Event};
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};

@@ -1,8 +1,8 @@
 //! Coverage marks of the scenario `mirrors`: every command, message and event, and every reason for
 //! a refusal or removal.
 
+use quorate_core::mirror::accounting::{Reason, Refusal};
 use quorate_core::mirror::audit::Verdict;
-use quorate_core::mirror::books::{Reason, Refusal};
 use quorate_core::mirror::{Command, Event, Message, MirrorNotification};
 use quorate_sim::{joined, marks};
 

@@ -2,7 +2,7 @@
 //! and lie; operators grant and revoke trust and evict stores; and every fault occurs from which
 //! mirrors must recover. It must reach every command, event and refusal of mirrors and owners.
 
-use quorate_core::mirror::books::MAX_OWNERS;
+use quorate_core::mirror::accounting::MAX_OWNERS;
 use quorate_sim::{Plan, Rng, SimTime};
 
 use super::pairs::mirror_pairs;

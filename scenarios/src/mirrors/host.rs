@@ -2,8 +2,8 @@
 
 use quorate_core::entry::{Entry, Link};
 use quorate_core::hash::Hash;
+use quorate_core::mirror::accounting::NEW_STORE_BYTES;
 use quorate_core::mirror::audit::EntryPosition;
-use quorate_core::mirror::books::NEW_STORE_BYTES;
 use quorate_core::mirror::{Body, Command};
 use quorate_sim::{HostCx, SimTime, ms};
 

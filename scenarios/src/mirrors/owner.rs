@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Input, Machine as _, NodeId, Time};
+use quorate_core::mirror::accounting::Refusal;
 use quorate_core::mirror::audit::Verdict;
-use quorate_core::mirror::books::Refusal;
 use quorate_core::mirror::statement::{Receipt, Signed, Statement};
 use quorate_core::mirror::{
     Body, Command, Event, Message, Mirror, MirrorNotification, Record, Using,

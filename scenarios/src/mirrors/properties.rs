@@ -6,8 +6,8 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Machine as _, NodeId};
 use quorate_core::mirror::Mirror;
+use quorate_core::mirror::accounting::{Books, NEW_STORE_BYTES};
 use quorate_core::mirror::audit::Verdict;
-use quorate_core::mirror::books::{Books, NEW_STORE_BYTES};
 use quorate_sim::{HostCx, System as _, View, secs};
 
 use super::{ENTRY_BYTES, Mirrors, coverage};

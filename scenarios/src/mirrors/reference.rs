@@ -13,7 +13,7 @@ use quorate_core::hash::Hash;
 use quorate_core::identity::Identity;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Input, NodeId, Time, WallTime};
-use quorate_core::mirror::books::{
+use quorate_core::mirror::accounting::{
     Lease, Leaving, MAX_LEASES, MAX_OWNERS, MAX_STORES, NEW_STORE_BYTES, Refusal, Terms,
 };
 use quorate_core::mirror::statement::{Signed, Statement};

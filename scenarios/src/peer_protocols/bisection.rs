@@ -2,7 +2,7 @@
 //! at the first differing sequence number, within one message per power of fifteen plus two. Points
 //! that agree or are invalid get no answer.
 
-use quorate_core::hunt::{Answer, MAX_POINTS, answer, begin};
+use quorate_core::bisect::{Answer, MAX_POINTS, answer, begin};
 use quorate_core::sigchain::Chains;
 
 use super::chains::append;

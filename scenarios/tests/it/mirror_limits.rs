@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::identity::Identity;
 use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::mirror::books::{Books, Lease, Refusal, Terms};
+use quorate_core::mirror::accounting::{Books, Lease, Refusal, Terms};
 use quorate_core::mirror::statement::{Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
 use quorate_core::store::Founding;

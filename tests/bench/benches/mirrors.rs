@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_bench::timed;
 use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Time, WallTime, discard};
-use quorate_core::mirror::books::{NEW_STORE_BYTES, Terms};
+use quorate_core::mirror::accounting::{NEW_STORE_BYTES, Terms};
 use quorate_core::mirror::{Command, Config, Message, Mirror};
 use quorate_core::store::Founding;
 

@@ -7,9 +7,9 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use quorate_bench::{rounds, timed};
+use quorate_core::gossip::Spread;
 use quorate_core::machine::{Cx, NodeId, Time, WallTime};
 use quorate_core::overlay::LINKS;
-use quorate_core::spread::Spread;
 
 const AUTHORS: u64 = 100;
 const ENTRIES: u64 = 200_000;

@@ -93,7 +93,7 @@ LIMITS: dict[str, list[Row]] = {
         ("events that a node can replay", f"{APPS}/event.rs:MAX_RECENT"),
         ("their total size", f"{APPS}/event.rs:MAX_RECENT_BYTES"),
         ("subscribers per node", f"{EVENTS}/lib.rs:MAX_LISTENERS"),
-        ("patterns per node; with more, it receives all events", f"{APPS}/event/following.rs:MAX_SUBJECTS"),
+        ("patterns per node; with more, it receives all events", f"{APPS}/event/stream.rs:MAX_SUBJECTS"),
         ("publishing nodes that a node follows, and subscribing ones", f"{EVENTS}/lib.rs:MAX_NODES"),
     ],
     "Listeners": [
@@ -107,9 +107,9 @@ LIMITS: dict[str, list[Row]] = {
     ],
     "Mirrors and rollouts": [
         ("mirrors that a node uses", "core/mirror/src/client.rs:MAX_MIRRORS"),
-        ("stores on a mirror", "core/mirror/src/books.rs:MAX_STORES"),
-        ("stores that one owner leases", "core/mirror/src/books.rs:MAX_LEASES"),
-        ("nodes that a mirror trusts", "core/mirror/src/books.rs:MAX_TRUSTED"),
+        ("stores on a mirror", "core/mirror/src/accounting.rs:MAX_STORES"),
+        ("stores that one owner leases", "core/mirror/src/accounting.rs:MAX_LEASES"),
+        ("nodes that a mirror trusts", "core/mirror/src/accounting.rs:MAX_TRUSTED"),
         ("blobs of a mirrored store", "core/mirror/src/inventory.rs:MAX_ITEMS"),
         ("Nostr relays", "runtime-tokio/src/rollout/relay/mod.rs:MAX_RELAYS"),
     ],

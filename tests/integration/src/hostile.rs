@@ -11,19 +11,19 @@
 //! must equal its in-memory state.
 
 use bytes::Bytes;
+use quorate_core::bisect;
 use quorate_core::checkpoint::{self, Certificate, Checkpoint, Mark, Page};
 use quorate_core::entry::{Draft, Entry, Link, Newcomers, Op};
 use quorate_core::gap;
+use quorate_core::gossip::News;
 use quorate_core::handshake::{self, Introduction, Reason, feature};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
-use quorate_core::hunt;
 use quorate_core::iblt::{Cell, Id};
 use quorate_core::identity::Identity;
 use quorate_core::machine::{Input, NodeId, Recorded, WallTime};
 use quorate_core::node::{Command, Contact, Event, Message, Node};
 use quorate_core::sigchain::ForkProof;
-use quorate_core::spread::News;
 use quorate_core::store::Change;
 use quorate_core::sync::{self, Nonce, Want, WireTip};
 use quorate_core::{detector, transfer};
@@ -406,9 +406,9 @@ impl Peer<'_> {
                 points.sort_unstable();
                 points.dedup_by_key(|(seq, _)| *seq);
             }
-            hunt::Message::Points { author, points }
+            bisect::Message::Points { author, points }
         } else {
-            hunt::Message::Story { author, seq: self.number(), headers: self.heads() }
+            bisect::Message::Story { author, seq: self.number(), headers: self.heads() }
         };
         self.send(Message::Hunt(message));
     }

@@ -4,7 +4,7 @@
 //! address = { ip = "10.0.0.100/32", interface = "eth0" }
 //! ```
 //!
-//! The [`holding`](crate::lifecycle::virtual_ip) module assigns and renews them.
+//! The [`virtual_ip`](crate::lifecycle::virtual_ip) module assigns and renews them.
 
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -5,9 +5,9 @@ use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
-use super::side::{OwnStore, Side};
+use super::lease::{OwnStore, Side};
 use crate::StepContext;
-use crate::books::MAX_LEASES;
+use crate::accounting::MAX_LEASES;
 use crate::message::{Message, Using};
 use crate::statement::{Notice, Statement};
 

@@ -7,7 +7,7 @@ use quorate_machine::NodeId;
 
 use super::Server;
 use crate::StepContext;
-use crate::books::{Lease, MirroredStore};
+use crate::accounting::{Lease, MirroredStore};
 use crate::grants::{Admissions, LeasedStore, Leases};
 use crate::message::Body;
 

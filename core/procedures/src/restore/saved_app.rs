@@ -5,7 +5,7 @@ use quorate_apps::values::Name;
 use quorate_cluster::client::Connection;
 
 use crate::lifecycle::{self, Action};
-use crate::mark::{Failed, Mark};
+use crate::restore_marker::{Failed, Mark};
 use crate::start::set_hold;
 use crate::{Error, Registry};
 

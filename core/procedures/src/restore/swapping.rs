@@ -1,7 +1,7 @@
 //! Performs a planned restore.
 //!
 //! The databases are replaced and replicated one by one, so a crash or a failover can leave some restored
-//! and others not. With several, the application is therefore [marked](crate::mark) first, and the mark is
+//! and others not. With several, the application is therefore [marked](crate::restore_marker) first, and the mark is
 //! removed only when every in-sync replica has them all.
 
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use quorate_apps::values::{Id, Name};
 use quorate_cluster::client::{ClusterError, Connection};
 
 use super::planning::{Plan, Target};
-use crate::mark::{Failed, Mark};
+use crate::restore_marker::{Failed, Mark};
 use crate::start::set_hold;
 use crate::{Error, Refusal, Registry};
 

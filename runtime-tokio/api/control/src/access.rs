@@ -22,7 +22,7 @@ use quorate_runtime_tokio::Node;
 use tracing::{info, warn};
 
 use super::audit::{self, Initiator};
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::owner::{self, Owner};
 use super::protocol::Failure;
 use super::protocol::token::{Rate, TokenDoc};

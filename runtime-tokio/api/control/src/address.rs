@@ -14,7 +14,7 @@ use quorate_runtime_tokio::node::data_dir::distrust_log;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::Failure;
 
 const ADDRESS_FILE: &str = "address";

@@ -46,7 +46,7 @@ use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
 
 use super::date::now_ms;
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::names;
 use super::nodes::{resolve, resolve_target};
 use super::protocol::app::{AppAnswer, AppAsk, NodeChange};

@@ -8,7 +8,7 @@ use quorate_runtime_tokio::node::cluster::Read;
 use quorate_secrets::{Sealed, Value};
 
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, Replies, send};
+use crate::handles::{Hosted, Replies, send};
 use crate::protocol::{Failure, Reply};
 use crate::refusals;
 

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::date::now_ms;
-use super::hosted::{Hosted, Replies, blocking, send};
+use super::handles::{Hosted, Replies, blocking, send};
 use super::nodes::resolve;
 use super::protocol::audit::{AuditQuery, AuditRecord};
 use super::protocol::properties::Audit;

@@ -37,7 +37,7 @@ pub(super) use health::examine;
 pub(super) use replacement::{examine as examine_names, take_over};
 pub use support::failure;
 
-use super::hosted::{Hosted, Replies};
+use super::handles::{Hosted, Replies};
 use super::protocol::Failure;
 use super::protocol::backup::{BackupAnswer, BackupAsk};
 use crate::boxed::boxed;

@@ -1,7 +1,7 @@
 //! A running node's backup state. Results are persisted in `backup.json`, so that a restart neither
 //! repeats a scheduled backup nor loses a failure.
 
-mod held;
+mod temporary_files;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ use quorate_runtime_tokio::net::streams::Streams;
 use serde::Serialize;
 use tracing::warn;
 
-use held::HeldFiles;
-pub use held::{Held, TEMPORARY};
+use temporary_files::HeldFiles;
+pub use temporary_files::{Held, TEMPORARY};
 
 use super::protocol::backup::{BackupStatusDoc, LastBackupDoc};
 

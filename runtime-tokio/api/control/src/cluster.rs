@@ -14,7 +14,7 @@ use quorate_runtime_tokio::node::cluster::{
 };
 
 use super::audit;
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::nodes::{is_member, resolve_strictly, resolve_target};
 use super::protocol::cluster::{
     Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, ImportStep, KeyDoc, ReadDoc, TargetDoc,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::time::{Instant, sleep};
 
-use crate::hosted::{Hosted, Replies, send};
+use crate::handles::{Hosted, Replies, send};
 use crate::protocol::dev::{DevAsk, DevNodeDoc};
 use crate::protocol::{Failure, Reply};
 use crate::{lines, socket};

@@ -25,7 +25,7 @@ use quorate_units::{format_millis, format_size};
 
 use super::date::utc;
 use super::failures::{lost_entries_message, node_failure};
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::mirror::SideDoc;
 use super::protocol::rollout::{ProposalDoc, RolloutDoc};
 use super::protocol::{CheckDoc, Code, Failure, LongValuesDoc, ReplacedDoc, Reply};

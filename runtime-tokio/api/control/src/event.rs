@@ -4,7 +4,7 @@ use quorate_app_host::events::{EventError, Events, SubscriptionUpdate};
 use quorate_core::apps::event::Selector;
 use quorate_runtime_tokio::trace::Span;
 
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::event::{EventAnswer, EventAsk, EventNews};
 use super::protocol::{Blob, Code, Failure, Reply};
 

@@ -19,9 +19,8 @@ use quorate_runtime_tokio::node::watch::{Update, WatchError};
 
 use super::address;
 use super::audit;
-use super::concealment;
 use super::failures::{node_failure, write_failure};
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::ids::full_id;
 #[doc(hidden)]
 pub use super::list::check_complete;
@@ -29,11 +28,12 @@ use super::list::list;
 use super::nodes::{check_not_removed, resolve, resolve_strictly};
 use super::protocol::key::KeyAsk;
 use super::protocol::{Blob, Failure, Pattern, Reply, Request};
+use super::redaction;
 use super::token::is_listed;
 use super::writing::{change, is_open};
 use super::{
-    app, backup, cluster, doctor, event, import, joining, long, mirror, naming, proof, recorder,
-    refusals, report, rollout, service, snapshot, store, stores, token, zone,
+    aliases, app, backup, blob_stream, cluster, doctor, event, import, joining, mirror, proof,
+    recorder, refusals, report, rollout, service, snapshot, store, stores, token, zone,
 };
 use crate::boxed::boxed;
 
@@ -45,7 +45,7 @@ pub type Executing = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub fn execute(hosted: Arc<Hosted>, request: Request, replies: Replies) -> Executing {
     // The future may be moved to another task.
     let work = audit::inherit(execute_and_audit(hosted, request, replies));
-    Box::pin(concealment::scope(concealment::is_concealed(), work))
+    Box::pin(redaction::scope(redaction::is_concealed(), work))
 }
 
 async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Replies) {
@@ -53,7 +53,7 @@ async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Repli
     let done = audit::around(&hosted, audited, perform(&hosted, request, &replies)).await;
     let last = match done {
         Ok(()) => Reply::End,
-        Err(failure) => Reply::Failure(concealment::filter(failure)),
+        Err(failure) => Reply::Failure(redaction::filter(failure)),
     };
     // Sending fails only if the client has disconnected.
     let _ = replies.send(last).await;
@@ -83,7 +83,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
             unreachable!("blob uploads are handled by the transport that receives them")
         }
         Request::GetLong { reference, from, to } => {
-            long::read(hosted, reference, (from, to), replies).await
+            blob_stream::read(hosted, reference, (from, to), replies).await
         }
         Request::Get { key } => get(node, &key, replies).await,
         Request::List { prefix, from, to, limit, lines, plain } => {
@@ -112,7 +112,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Store { ask } => boxed(|| store::answer(hosted, ask, replies)).await,
         Request::Snapshot { ask } => boxed(|| snapshot::answer(hosted, ask, replies)).await,
         Request::Token { ask } => token::answer(hosted, ask, replies).await,
-        Request::Names { ask } => naming::answer(hosted, ask, replies).await,
+        Request::Names { ask } => aliases::answer(hosted, ask, replies).await,
         Request::Ping => Ok(()),
         Request::Status { quick } => {
             let status =

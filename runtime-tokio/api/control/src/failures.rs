@@ -11,7 +11,7 @@ use quorate_runtime_tokio::node::content::ContentError;
 use quorate_runtime_tokio::node::data_dir::{DataDirError, awaits_rebuild, home_of};
 
 use super::backup_state::restore_advice;
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::protocol::{Code, Failure};
 
 /// Converts the error of a write into a failure, adding the remedy where one is known.

@@ -10,7 +10,7 @@ use quorate_runtime_tokio::node::cluster::{self, Seat};
 
 use crate::doctor::peers::{Resources, own_resources};
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::app::{AppDoc, NodeDoc};
 use crate::protocol::health::{
     AppHealthDoc, HealthDoc, NodeHealthDoc, NodeState, QuorumDoc, Verdict,
@@ -93,7 +93,7 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     let mirror_backup = crate::mirror::backup::describe_last(hosted).await;
     let verdict = Verdict::of(&problems);
     let health = HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup };
-    Ok(crate::concealment::filter(health))
+    Ok(crate::redaction::filter(health))
 }
 
 /// Returns the health of a node that has run before. It knows nothing of the others' states.

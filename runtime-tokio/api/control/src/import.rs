@@ -7,17 +7,17 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
-use quorate_bulk::lacking::{RequiredChanges, lacking};
 use quorate_bulk::page::{self, Row};
+use quorate_bulk::required_changes::{RequiredChanges, lacking};
 use quorate_core::store::{Change, WriteError};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
-use quorate_runtime_tokio::node::content::shelf::Pin;
+use quorate_runtime_tokio::node::content::blob_store::Pin;
 use quorate_runtime_tokio::node::content::{ContentError, Reference};
 use quorate_runtime_tokio::node::read::{Item, Value};
 
 use super::failures::{node_failure, write_failure};
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::{Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
 use super::token::{is_reserved, reserved};
 

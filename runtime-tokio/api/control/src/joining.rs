@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub use crate::joining_state::{JoinConfig, JoinPolicy, Joining, Secret};
 pub use state::open;
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::Failure;
 
 /// Joins the mesh if necessary, admits other nodes, and helps a mirror's owners to rejoin their

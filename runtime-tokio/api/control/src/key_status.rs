@@ -8,7 +8,7 @@ use quorate_runtime_tokio::keys::to_request;
 use quorate_runtime_tokio::node::keys::KeyStatus;
 
 use super::date::now_ms;
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::protocol::key::{KeyDoc, KeysDoc, PeerKeyDoc};
 use super::protocol::{Failure, StatusDoc};
 

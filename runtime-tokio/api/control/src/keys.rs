@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::date::now_ms;
 use super::failures::{node_failure, write_failure};
-use super::hosted::{Hosted, blocking};
+use super::handles::{Hosted, blocking};
 use super::ids::full_id;
 use super::key_status::own_key;
 pub use super::key_status::{annotate, status};

@@ -13,15 +13,15 @@ extern crate quorate_madsim_tokio as tokio_util;
 #[doc(hidden)]
 pub mod access;
 pub mod address;
+mod aliases;
 mod app;
 mod artifacts;
 pub mod audit;
 pub mod backup;
 pub mod backup_state;
+pub mod blob_stream;
 mod boxed;
 pub mod cluster;
-#[doc(hidden)]
-pub mod concealment;
 pub mod date;
 #[doc(hidden)]
 pub mod dev;
@@ -31,8 +31,8 @@ pub mod execute;
 #[doc(hidden)]
 pub mod exposition;
 pub mod failures;
+pub mod handles;
 mod health;
-pub mod hosted;
 mod ids;
 mod import;
 pub mod joining;
@@ -41,11 +41,9 @@ mod key_status;
 pub mod keys;
 pub mod lines;
 mod list;
-pub mod long;
 pub mod mirror;
 pub mod mounts;
 pub mod names;
-mod naming;
 mod nodes;
 pub mod owner;
 mod peer_reports;
@@ -55,6 +53,8 @@ pub mod planted;
 mod proof;
 pub mod protocol;
 mod recorder;
+#[doc(hidden)]
+pub mod redaction;
 mod refusals;
 pub mod report;
 pub mod rollout;

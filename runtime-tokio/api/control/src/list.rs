@@ -5,7 +5,7 @@ use quorate_bulk::lines::{self, Form};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::read::Keys;
 
-use super::hosted::{Replies, send};
+use super::handles::{Replies, send};
 use super::protocol::{Failure, Reply};
 use super::token::is_listed;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
+use quorate_core::mirror::accounting::{Books, MAX_TRUSTED, MirroredStore, Refusal, Trust};
 use quorate_core::mirror::audit::Verdict;
-use quorate_core::mirror::books::{Books, MAX_TRUSTED, MirroredStore, Refusal, Trust};
 use quorate_core::mirror::statement::{Signed, Token};
 use quorate_core::mirror::{
     Command, Entitled, MAX_MIRRORS, Mirror as Machine, Selection, Side, Using,
@@ -22,7 +22,7 @@ use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::mirror::{Mirror, TokenError};
 
 use super::failures::write_failure;
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::ids::{check_prefix_length, full_id};
 use super::nodes::resolve_strictly;
 use super::protocol::mirror::{

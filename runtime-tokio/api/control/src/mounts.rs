@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::node::data_dir::disk;
 
-use super::hosted::blocking;
+use super::handles::blocking;
 use super::protocol::CheckDoc;
 
 /// Time that a mount has to answer `doctor`.

@@ -8,7 +8,7 @@ use quorate_core::node::Contact;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::time::timeout;
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::lines;
 use crate::protocol::CheckDoc;
 use crate::protocol::health::ResourcesDoc;

@@ -7,7 +7,7 @@ use quorate_prover::{ProverError, add_signature, published_key};
 
 use super::date::now_ms;
 use super::failures::{node_failure, write_failure};
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::list::check_complete;
 use super::protocol::proof::{ProofDoc, ProofTreeDoc, RootDoc, SignatureDoc};
 use super::protocol::{Blob, Code, Failure, Reply};

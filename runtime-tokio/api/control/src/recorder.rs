@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_runtime_tokio::node::recorder::PANIC_FILE;
 use quorate_units::format_size;
 
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::{CheckDoc, Failure, Reply};
 
 /// Size of the pieces in which a capsule is sent, in bytes.

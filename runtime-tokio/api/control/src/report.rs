@@ -17,7 +17,7 @@ use quorate_runtime_tokio::node::prune::Replaced;
 use quorate_runtime_tokio::node::status::{Member, Status};
 
 use super::backup_state::Backups;
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::joining_state::Joining;
 use super::protocol::{
     CarriedDoc, ClassDoc, DeduplicationDoc, ForkDoc, HitsDoc, LongValuesDoc, MemberDoc, OrphansDoc,

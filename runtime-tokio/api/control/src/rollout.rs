@@ -8,7 +8,8 @@ use quorate_core::quorum::report::{SignedReport, Status};
 use quorate_core::quorum::signal::{Proposal, ProposalId, Version};
 use quorate_core::quorum::tally::{Count, TallyResult, Vote};
 use quorate_core::quorum::{
-    Certificate, Command, Outcome, PersistentState, Quorum, Refusal, Stage, Succession, kept,
+    Certificate, Command, Outcome, PersistentState, Quorum, Refusal, Stage, Succession,
+    persistent_state,
 };
 use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::rollout::Rollout;
@@ -18,7 +19,7 @@ use quorate_runtime_tokio::rollout::store;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::failures::write_failure;
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::nodes::resolve;
 use super::protocol::rollout::{
     ConflictDoc, FallbackDoc, HappenedDoc, MaintainerDoc, OutcomeDoc, ProposalDoc, ReportDoc,
@@ -371,7 +372,7 @@ impl View<'_> {
         let state = self.kept();
         let mut all: BTreeMap<ProposalId, Proposal> = BTreeMap::new();
         let voted = self.counts.values().map(|count| &count.proposal);
-        let mut runs: Vec<&kept::Run> = state.runs().values().collect();
+        let mut runs: Vec<&persistent_state::Run> = state.runs().values().collect();
         runs.sort_by_key(|run| run.at);
         let most = if version.is_some() { usize::MAX } else { MAX_PAST };
         let past = runs.into_iter().rev().map(|run| &run.proposal).take(most);
@@ -426,7 +427,7 @@ impl View<'_> {
         }
     }
 
-    fn outcome(&self, id: ProposalId, run: &kept::Run) -> OutcomeDoc {
+    fn outcome(&self, id: ProposalId, run: &persistent_state::Run) -> OutcomeDoc {
         let (outcome, reason) =
             run.outcome.as_ref().map_or(("running", String::new()), describe_outcome);
         let output = self.outputs.output_of(id);

@@ -11,7 +11,7 @@ pub(crate) use health::examine;
 pub use health::summary;
 pub use task::{prepare, serve};
 
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::{Code, Failure, Reply};
 pub use super::scrub_state::Scrubber;
 

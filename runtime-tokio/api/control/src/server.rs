@@ -21,10 +21,10 @@ use tracing::{Instrument, Span, debug, info_span, warn};
 use super::audit::Initiator;
 use super::cluster::answer;
 use super::execute::execute;
-use super::hosted::{Hosted, REPLY_QUEUE};
+use super::handles::{Hosted, REPLY_QUEUE};
 use super::pipeline::Pipeline;
 use super::protocol::{Failure, Reply, Request};
-use super::{lines, long, socket, traces};
+use super::{blob_stream, lines, socket, traces};
 
 /// Maximum number of connections served concurrently. Further connections wait. A lock holder keeps
 /// its connection open.
@@ -206,7 +206,7 @@ async fn serve_requests(
             && let Some(request) = alone.take()
         {
             if let Request::PutLong { key } = request {
-                let put = long::receive_blob(&hosted, key, &mut reader).await?;
+                let put = blob_stream::receive_blob(&hosted, key, &mut reader).await?;
                 let reply = put.map_or_else(Reply::Failure, Reply::Written);
                 add(&mut lines, &reply);
                 writer.write_all(&std::mem::take(&mut lines)).await?;

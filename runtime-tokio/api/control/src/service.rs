@@ -11,7 +11,7 @@ use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Item, Read};
 use tokio::time::timeout;
 
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk, ServiceChange};
 use super::protocol::{Failure, Reply};
 use super::refusals::failure;

@@ -23,9 +23,9 @@ use tracing::info;
 
 use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
-use super::hosted::{Hosted, REPLY_QUEUE};
+use super::handles::{Hosted, REPLY_QUEUE};
 use super::protocol::{Blob, Failure, OUTDATED, Reply, Request};
-use super::{dev, lines, long, socket, traces};
+use super::{blob_stream, dev, lines, socket, traces};
 
 /// Maximum time a command waits for another command that has the data directory open.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -258,7 +258,7 @@ impl Session {
     pub async fn put_long(
         &mut self,
         key: Blob,
-        source: &mut long::Pieces,
+        source: &mut blob_stream::Pieces,
     ) -> Result<Reply, Failure> {
         announce();
         match self {
@@ -267,10 +267,10 @@ impl Session {
                 let sent =
                     lines::write_request(&mut remote.stream, &Request::PutLong { key }).await;
                 sent.map_err(|error| broken(&error))?;
-                long::send_blob(source, &mut remote.stream).await?;
+                blob_stream::send_blob(source, &mut remote.stream).await?;
             }
             Session::Local(local) => {
-                return long::put(&local.hosted, key, source).await.map(Reply::Written);
+                return blob_stream::put(&local.hosted, key, source).await.map(Reply::Written);
             }
         }
         self.drain().await?.ok_or_else(ended)

@@ -3,7 +3,7 @@
 use quorate_core::checkpoint::{LoadError, Part};
 
 use super::failures::node_failure;
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::snapshot::{SnapshotAnswer, SnapshotAsk};
 use super::protocol::{Blob, Failure, Reply};
 

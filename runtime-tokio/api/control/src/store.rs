@@ -13,7 +13,7 @@ use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::stores::{FIRST, Stores, StoresError};
 
 use super::failures::{node_failure, write_failure};
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::nodes::resolve;
 use super::protocol::store::{PlanDoc, StoreAnswer, StoreAsk, StoreDoc};
 use super::protocol::{Code, Failure, Reply};

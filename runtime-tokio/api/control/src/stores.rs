@@ -19,7 +19,7 @@ use quorate_runtime_tokio::node::stores::declared::{self, Declared};
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, StoreStatus, directory, opened_before};
 
 use super::failures::{data_dir_failure, host_code};
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::protocol::{Failure, StatusDoc, StoreStatusDoc};
 use super::report;
 use crate::boxed::boxed;

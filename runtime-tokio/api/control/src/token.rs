@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::audit;
 use super::date::{now_ms, utc};
 use super::failures::write_failure;
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::owner::Owner;
 use super::protocol::properties::Audit;
 use super::protocol::token::{TokenAnswer, TokenAsk, TokenDoc};

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use quorate_platform::fs::write_through;
 use quorate_runtime_tokio::disk::damage::is_unreadable;
-use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
+use quorate_runtime_tokio::node::content::blob_store::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::disk;
 use quorate_units::format_size;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::hosted::{Hosted, blocking};
+use crate::handles::{Hosted, blocking};
 use crate::stores::{Store, visit_secondary};
 
 /// The folders that may have a volume of their own, apart from those of secondary stores and applications.

@@ -1,7 +1,7 @@
 //! Converts write requests into store changes, and applies them.
 
 use bytes::Bytes;
-use quorate_bulk::lacking::set_counter;
+use quorate_bulk::required_changes::set_counter;
 use quorate_core::entry::{Link, MAX_BODY_BYTES, MAX_OPS};
 use quorate_core::hash::Hash;
 use quorate_core::machine::bug;
@@ -9,11 +9,11 @@ use quorate_core::store::{Change, WriteError};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::Reference;
-use quorate_runtime_tokio::node::content::shelf::Pin;
+use quorate_runtime_tokio::node::content::blob_store::Pin;
 use quorate_runtime_tokio::node::read::Value;
 
 use super::failures::write_failure;
-use super::hosted::Hosted;
+use super::handles::Hosted;
 use super::import::missing_values;
 use super::protocol::{BatchChange, Blob, Failure, Request, WrittenDoc};
 use super::token::{is_reserved, reserved};

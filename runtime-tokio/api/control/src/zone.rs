@@ -17,7 +17,7 @@ use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
 use tokio::time::{Instant, sleep};
 
-use super::hosted::{Hosted, Replies, send};
+use super::handles::{Hosted, Replies, send};
 use super::protocol::zone::{ZoneAnswer, ZoneAsk};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::{failure, only_witness, procedure_failure, refusal};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_control::access::Authenticator;
 use quorate_control::cluster::incomplete;
 use quorate_control::date::now_ms;
-use quorate_control::hosted::Hosted;
+use quorate_control::handles::Hosted;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_etcd_admin::condition::{Alarm, Condition, Effect};

@@ -8,7 +8,7 @@
 //! - The services: `kv`, `watch`, `lease`, `election` (with locks), `members`, `maintenance` and `users`.
 //! - `records`: what operators administer. `snapshot`: etcd's snapshot files.
 //! - `routes`, `probes`, `health`, `metrics`, `tls`, `authority` and `listener`: the server.
-//! - `peer`, `founding`, `lifecycle` and `duties`: how a member starts, stays listed and stops.
+//! - `peer`, `founding`, `lifecycle` and `periodic`: how a member starts, stays listed and stops.
 //! - [`client`]: the other direction, for imports and for `registry`, which keeps the registry in etcd.
 
 #![forbid(unsafe_code)]
@@ -30,7 +30,6 @@ pub mod client;
 mod codec;
 mod cors;
 mod decode;
-mod duties;
 mod election;
 mod errors;
 mod exposition;
@@ -46,6 +45,7 @@ mod members;
 mod metrics;
 mod options;
 mod peer;
+mod periodic;
 mod probes;
 pub mod proto;
 mod records;

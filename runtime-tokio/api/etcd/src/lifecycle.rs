@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use crate::backend::Backend;
 use crate::errors::{self, failure};
 use crate::snapshot::read::{SnapshotFile, stored_hash};
-use crate::{duties, founding, members, removal};
+use crate::{founding, members, periodic, removal};
 
 /// Interval at which a starting member checks whether it can serve.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -193,8 +193,8 @@ async fn next_step(backend: &Backend, expected: Expected) -> Result<Start, Statu
     if start != Start::Serve {
         return Ok(start);
     }
-    duties::apply_limits(backend, &state).await?;
-    match duties::publish(backend).await {
+    periodic::apply_limits(backend, &state).await?;
+    match periodic::publish(backend).await {
         // Clients must be able to read, and to make room. The URLs are then published.
         Err(status) if status.code() == tonic::Code::ResourceExhausted => {}
         published => published?,

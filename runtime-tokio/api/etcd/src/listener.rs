@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use quorate_control::access::connections::Connections;
 use quorate_control::access::log_handshake_failure;
-use quorate_control::hosted::Hosted;
+use quorate_control::handles::Hosted;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
 use quorate_runtime_tokio::net::with_backlog;
@@ -32,7 +32,7 @@ use crate::authority::Masked;
 use crate::backend::Backend;
 use crate::options::{Config, Endpoint, Options, usage};
 use crate::tls::{Acceptor, ServerTls, TlsFiles, common_name};
-use crate::{cors, duties, lifecycle, probes, routes};
+use crate::{cors, lifecycle, periodic, probes, routes};
 
 /// Maximum number of calls in progress on one connection.
 const MAX_STREAMS: u32 = 16_384;
@@ -139,7 +139,7 @@ impl Server {
         let background = [
             own().follow_registry().boxed(),
             own().follow_leader().boxed(),
-            duties::run(own()).boxed(),
+            periodic::run(own()).boxed(),
         ];
         for work in background {
             tasks.spawn(task::boxed(backend.stop.clone().run_until_cancelled_owned(work)));
@@ -166,7 +166,7 @@ impl Server {
 
     /// Removes this node's client URL from the registry, if an earlier run advertised one.
     pub async fn withdraw(node: quorate_runtime_tokio::Node) {
-        if let Err(error) = duties::withdraw(node.cluster(), node.id()).await {
+        if let Err(error) = periodic::withdraw(node.cluster(), node.id()).await {
             debug!(%error, "cannot check whether this node is listed for etcd clients");
         }
     }

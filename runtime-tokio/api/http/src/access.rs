@@ -29,8 +29,8 @@ use super::problem::Problem;
 use quorate_control::access::connections::Connection;
 use quorate_control::access::{self, Denial, Rejection, Resource, Written};
 use quorate_control::audit::Initiator;
-use quorate_control::concealment;
 use quorate_control::protocol::{Code, Failure};
+use quorate_control::redaction;
 use quorate_control::token::token_in;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -194,7 +194,7 @@ pub(super) async fn check(
         (Ok(()), None) => next.run(Request::from_parts(parts, body)).await,
         (Ok(()), Some(operation)) => {
             let served = serve(&caller, operation, parts, body, next);
-            let served = concealment::scope(!caller.is_owner(), served);
+            let served = redaction::scope(!caller.is_owner(), served);
             // Only the owner can make the changes that get a record.
             match (operation.needs == Permission::Owner).then(initiator).flatten() {
                 Some(initiator) => {

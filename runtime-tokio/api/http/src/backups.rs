@@ -14,7 +14,7 @@ use quorate_backup::Writer;
 use quorate_control::backup::save::{Saver, defect};
 use quorate_control::backup::stage;
 use quorate_control::execute::execute;
-use quorate_control::hosted::REPLY_QUEUE;
+use quorate_control::handles::REPLY_QUEUE;
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_core::apps::values::Name;

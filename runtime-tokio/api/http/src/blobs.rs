@@ -11,9 +11,9 @@ use futures_util::stream::unfold;
 use quorate_core::entry::MAX_BODY_BYTES;
 use quorate_core::reference::MAX_CONTENT_BYTES;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::blobs::Download;
 use quorate_runtime_tokio::node::content::ContentError;
-use quorate_runtime_tokio::node::content::shelf::Pin;
-use quorate_runtime_tokio::node::long::Download;
+use quorate_runtime_tokio::node::content::blob_store::Pin;
 
 use super::Front;
 use super::problem::Problem;

@@ -10,7 +10,7 @@
 //! - `extract`: the key or prefix that a request addresses.
 //! - `tags`: entity tags and conditional requests.
 //! - `content`: media types and encodings.
-//! - `hangup`: clients that stop sending.
+//! - `half_close`: clients that stop sending.
 //! - `events`: streaming responses.
 //! - The handlers, one file per subject.
 //! - `command` and `lists`: the one handler of the routes that only send a control request.
@@ -45,10 +45,11 @@ mod constraints;
 mod consul;
 mod content;
 mod cors;
+mod crdts;
 mod events;
 mod extract;
 mod gateway;
-mod hangup;
+mod half_close;
 mod health;
 mod keys;
 mod listener;
@@ -74,7 +75,6 @@ mod store_routers;
 mod table;
 mod tags;
 mod tls;
-mod typed;
 mod versions;
 mod zones;
 
@@ -87,7 +87,7 @@ use quorate_app_host::Apps;
 use quorate_control::access::Authenticator;
 use quorate_control::date::now_ms;
 use quorate_control::execute::execute;
-use quorate_control::hosted::{Hosted, REPLY_QUEUE};
+use quorate_control::handles::{Hosted, REPLY_QUEUE};
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_runtime_tokio::node::stores::FIRST;

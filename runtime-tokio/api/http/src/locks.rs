@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::Front;
 use super::access::Caller;
 use super::extract::{Key, LastSegment, QueryParams};
-use super::hangup::Waiting;
+use super::half_close::Waiting;
 use super::keys::document;
 use super::problem::Problem;
 use super::registry::{authorized_request, json_response, note_owner};

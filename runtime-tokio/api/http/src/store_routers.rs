@@ -19,7 +19,7 @@ use tracing::{Span, info_span};
 use super::Front;
 use super::problem::Problem;
 use super::router::router;
-use quorate_control::hosted::{Hosted, Provers};
+use quorate_control::handles::{Hosted, Provers};
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};
 

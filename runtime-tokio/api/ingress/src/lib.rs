@@ -17,11 +17,11 @@ extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
 
-mod accepted;
 mod access;
 mod acme;
 mod body;
 mod certificates;
+mod connections;
 mod forward;
 mod headers;
 mod http1;
@@ -177,7 +177,7 @@ impl Ingress {
             access_logs: config.access_logs,
             logged: AtomicU64::new(0),
             https_port: https.map(|address| address.port()),
-            connections: Arc::new(Semaphore::new(accepted::max_connections())),
+            connections: Arc::new(Semaphore::new(connections::max_connections())),
             held: Semaphore::new(forward::MAX_HELD),
             has_routes: CancellationToken::new(),
             has_certificates: CancellationToken::new(),

@@ -15,8 +15,8 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tracing::{debug, error};
 
-use crate::accepted::{Accepted, accept};
 use crate::certificates::Resolver;
+use crate::connections::{Accepted, accept};
 use crate::headers::Client;
 use crate::{Shared, http1, http2, proxy_protocol};
 

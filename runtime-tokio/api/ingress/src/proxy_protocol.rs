@@ -8,7 +8,7 @@ use bytes::Buf;
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 use tracing::warn;
 
-use crate::accepted::Accepted;
+use crate::connections::Accepted;
 
 /// Maximum size of a header, in bytes. Version 2 allows no more.
 const MAX_HEADER_BYTES: usize = 16 + (64 << 10);

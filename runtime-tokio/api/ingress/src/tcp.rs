@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::Shared;
-use crate::accepted::{Accepted, accept};
+use crate::connections::{Accepted, accept};
 use crate::forward::Search;
 
 /// Interval at which a port that is taken is tried again, and the record is checked.

@@ -12,9 +12,9 @@ use super::app::volume::{VolumeCommand, absolute};
 use super::app::{
     APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, init, print, wrap_request,
 };
-use super::ask::{ask, success};
 use super::everyday::{self, EverydayCommand};
 use super::output::{Output, Show};
+use super::request::{ask, success};
 use super::stops::{self, Force, Wait};
 use super::text::{column, short, utc};
 use super::{backup, deploy, health, transfers};

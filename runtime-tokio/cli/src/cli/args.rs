@@ -14,7 +14,6 @@ use quorate_bulk::lines::Form;
 use quorate_runtime_tokio::node::values::{Row, RowValue};
 
 use super::app_commands::{AppCommand, NodeCommand};
-use super::ask::{ask, success};
 use super::audit::Audit;
 use super::backup::BackupCommand;
 use super::blobs::{ByteRange, part};
@@ -35,6 +34,7 @@ use super::remote::console::{self, Console};
 use super::remote::contexts::{self, ContextCommand};
 use super::remote::link;
 use super::remote::node_id::ask_for_id;
+use super::request::{ask, success};
 use super::rollout::RolloutCommand;
 use super::servers::{self, ServerCommand, SetupArgs};
 use super::services::ServiceCommand;

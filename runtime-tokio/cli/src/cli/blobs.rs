@@ -4,7 +4,7 @@ use std::io::{Cursor, Read};
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_control::long::pieces_of;
+use quorate_control::blob_stream::pieces_of;
 use quorate_control::protocol::cluster::{Answer, Ask, ReadDoc};
 use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc};
 use quorate_control::session::Session;
@@ -13,8 +13,8 @@ use quorate_core::reference::Reference;
 use quorate_platform::sys;
 use tokio::time::timeout;
 
-use super::ask::{ask, show};
 use super::output::Output;
+use super::request::{ask, show};
 
 /// Timeout for checking whether a key that `get` did not find is in the registry, in milliseconds.
 const REGISTRY_HINT_TIMEOUT_MS: u64 = 50;

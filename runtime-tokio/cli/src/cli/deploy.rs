@@ -22,9 +22,9 @@ use super::app::artifact::Packed;
 use super::app::print::plain;
 use super::app::{file, wrap_request};
 use super::app_requests::definition_of;
-use super::ask::{ask, load_aliases};
 use super::output::{Output, note};
 use super::remote::{images, link};
+use super::request::{ask, load_aliases};
 use super::text::utc;
 
 /// How long to wait for the node or the cluster to answer again.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_app_host::services::prometheus::keep_file;
-use quorate_control::hosted::Hosted;
+use quorate_control::handles::Hosted;
 use quorate_control::names;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quorate_control::hosted::Hosted;
+use quorate_control::handles::Hosted;
 use quorate_control::joining::JoinConfig;
 use quorate_control::protocol::Failure;
 #[cfg(feature = "etcd")]

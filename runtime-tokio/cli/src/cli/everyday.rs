@@ -12,10 +12,10 @@ use quorate_core::apps::values::Name;
 use super::app::volume::absolute;
 use super::app::{exec, parse_point_in_time};
 use super::app_requests::definition_of;
-use super::ask::success;
 use super::deploy;
 use super::deploy::directory::application;
 use super::output::Output;
+use super::request::success;
 use super::transfers::ask_app;
 
 const RESTORE_HELP: &str = "A time works on any node, and a file on the primary; the replicas follow. To restore \

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
-use quorate_control::hosted::Hosted;
+use quorate_control::handles::Hosted;
 #[cfg(feature = "ingress")]
 use quorate_control::protocol::Code;
 use quorate_control::protocol::Failure;

@@ -18,9 +18,9 @@ use quorate_runtime_tokio::rollout::settings::parse_duration;
 use serde_json::json;
 
 use super::app::parse_point_in_time;
-use super::ask::ask;
 use super::input;
 use super::output::{Output, Show, note};
+use super::request::ask;
 use super::text::{column, short, utc};
 
 /// Maximum size of a key file or a recovery code, in bytes.

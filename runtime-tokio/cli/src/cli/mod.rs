@@ -2,7 +2,7 @@
 //!
 //! The layers, from the bottom up: helpers that do not depend on any command ([`text`], [`terminal`],
 //! [`output`], [`input`], [`quoting`]); formatting of replies (`print`, here and in each subdirectory);
-//! [`mod@ask`], which sends one request and prints its replies; one module per command, with its
+//! [`mod@request`], which sends one request and prints its replies; one module per command, with its
 //! arguments; the list of all commands, which dispatches them ([`args`]); and this file.
 //!
 //! Most commands send one request to a node. A running node answers over its control socket. If
@@ -13,7 +13,6 @@ mod app;
 mod app_commands;
 mod app_requests;
 mod args;
-mod ask;
 mod audit;
 mod backup;
 mod batch;
@@ -53,6 +52,7 @@ mod proof;
 mod quoting;
 mod reload;
 mod remote;
+mod request;
 mod restart;
 mod rollout;
 #[cfg(test)]

@@ -10,7 +10,7 @@ use quorate_runtime_tokio::node::stores::{CLOSED_FILE, FIRST, Opened, Stores};
 use tokio_util::sync::CancellationToken;
 use tracing::{info_span, warn};
 
-use quorate_control::hosted::{Hosted, Provers};
+use quorate_control::handles::{Hosted, Provers};
 use quorate_control::protocol::Failure;
 use quorate_control::server::Server;
 

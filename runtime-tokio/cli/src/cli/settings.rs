@@ -18,7 +18,7 @@ use quorate_control::backup_state::Schedule;
 use quorate_control::joining::{JoinConfig, Secret};
 use quorate_control::protocol::Failure;
 use quorate_control::session::act_as_owner;
-use quorate_core::mirror::books::Terms;
+use quorate_core::mirror::accounting::Terms;
 use quorate_http::{Certificate, Origins};
 
 use flags::Up;

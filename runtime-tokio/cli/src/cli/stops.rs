@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use super::app::print::plain;
 use super::app::wrap_request;
-use super::ask::ask;
 use super::output::{Output, note};
+use super::request::ask;
 use super::text::{name_of, short};
 
 /// Initial and maximum interval between two reads of the status.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_control::address;
 use quorate_control::failures::data_dir_failure;
-use quorate_control::hosted::Hosted;
+use quorate_control::handles::Hosted;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::scrub;
 use quorate_control::server::Server;

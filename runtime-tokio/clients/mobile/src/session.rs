@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::content::shape::GROUP_BYTES;
+use quorate_core::content::layout::GROUP_BYTES;
 use quorate_core::node::data_dir::Instance;
 use quorate_core::node::fence::instance_at_stop;
 use quorate_runtime_tokio::node::content::BlobRetention;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::content::shape::GROUP_BYTES;
+use quorate_core::content::layout::GROUP_BYTES;
 use quorate_core::entry::{MAX_BODY_BYTES, MAX_KEY_BYTES};
 use quorate_core::store::{self, WriteError};
 use quorate_runtime_tokio::node::stores::Opened;

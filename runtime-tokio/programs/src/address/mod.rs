@@ -1,4 +1,4 @@
-//! Virtual IPs: the host of the [`holding`](quorate_core::apps::lifecycle::virtual_ip) state machine.
+//! Virtual IPs: the host of the [`virtual_ip`](quorate_core::apps::lifecycle::virtual_ip) state machine.
 //!
 //! `system` makes the requests to the kernel. `wire` exchanges packets with the other machines on
 //! the link, and `frames` encodes them.

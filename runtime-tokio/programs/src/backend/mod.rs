@@ -34,12 +34,12 @@ mod engine;
 pub mod errors;
 pub mod images;
 mod journal;
-pub mod kept;
 mod lease;
 pub(crate) mod limits;
 pub mod meter;
 pub mod owner;
 mod process;
+pub mod retained;
 pub(crate) mod saving;
 pub mod side;
 pub mod stack;
@@ -241,11 +241,11 @@ pub async fn inspect(definition: &Definition) -> Result<(), BackendError> {
 
 /// Removes the stopped containers that `app` has on the node with this ID.
 pub async fn remove_kept(
-    record: &kept::Record,
+    record: &retained::Record,
     app: &Name,
     node: &str,
 ) -> Result<(), BackendError> {
-    let Some(kept) = kept::read(&record.folder) else { return Ok(()) };
+    let Some(kept) = retained::read(&record.folder) else { return Ok(()) };
     if kept.is_stack {
         let stack = stack::Stack::new(app, node, &record.folder)?;
         stack.remove_all().await?;

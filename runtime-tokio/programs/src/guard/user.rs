@@ -1,7 +1,7 @@
 //! Runs a program as another user. The watchdog looks the user up and gives it the databases, and
 //! its child then switches to that user.
 
-mod passage;
+mod path_access;
 
 use std::env;
 use std::io;
@@ -287,7 +287,8 @@ fn switch_to_own(
     command: &Command,
 ) -> Result<(), AccountError> {
     let current = env::current_dir().map_err(AccountError::NoDir)?;
-    passage::open(command, &current).map_err(|error| AccountError::Passage(name.into(), error))?;
+    path_access::open(command, &current)
+        .map_err(|error| AccountError::Passage(name.into(), error))?;
     let switched = users::switch_keeping_ports(uid, gid, groups);
     switched.map_err(|error| AccountError::Switch(name.into(), error))?;
 

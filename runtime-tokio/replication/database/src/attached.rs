@@ -20,14 +20,14 @@ use std::time::SystemTime;
 use quorate_platform::fs::{self, File, OpenOptions, Permissions};
 use quorate_replication::tail::WalIndexState;
 
+use crate::checksum::{Sums, is_blank, page_sum};
 use crate::error::{Error, IoContext};
 use crate::header::DatabaseHeader;
 use crate::image::file_page;
 use crate::index;
 use crate::locks::{self, LockOp, lock};
 use crate::log::{self, Evidence, Pending, Source, WalPosition};
-use crate::opened::{Opened, sidecar, with_suffix};
-use crate::sums::{Sums, is_blank, page_sum};
+use crate::open_file::{Opened, sidecar, with_suffix};
 
 /// Number of attempts to take a lock that programs hold only briefly.
 const TRIES: u32 = 100;

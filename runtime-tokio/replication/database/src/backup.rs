@@ -12,8 +12,8 @@ use crate::error::{Error, IoContext};
 use crate::header::DatabaseHeader;
 use crate::integrity::find_corruption;
 use crate::locks;
-use crate::opened::with_suffix;
-use crate::pace;
+use crate::open_file::with_suffix;
+use crate::writeback;
 
 /// Offset of the two header bytes that give the journal mode. Both are 2 in WAL mode, and 1
 /// otherwise.
@@ -99,5 +99,5 @@ fn file_versions(path: &Path) -> [Option<(u64, SystemTime)>; 2] {
 fn put(from: &File, to: &Path) -> io::Result<File> {
     // Remove any existing file first, so that a symbolic link is not followed.
     let _ = fs::remove_file(to);
-    pace::copy(from, fs::create_new(to)?)
+    writeback::copy(from, fs::create_new(to)?)
 }

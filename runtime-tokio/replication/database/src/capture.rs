@@ -26,12 +26,12 @@ use quorate_replication::tail::{Tail, WalIndexState};
 use crate::attached::{Attached, Index};
 pub use crate::change::Change;
 use crate::change::ChangedPages;
+use crate::checksum::{Captured, Pages, Sums, lock_page, page_sum};
 use crate::error::{Error, IoContext};
 use crate::folder::Folder;
-use crate::gathered::Gathered;
 use crate::log::{self, Batch, Evidence, Pending, Source, WalPosition};
+use crate::page_diff::Gathered;
 use crate::replica::Replica;
-use crate::sums::{Captured, Pages, Sums, lock_page, page_sum};
 use crate::{recovery, survey};
 
 mod verify;

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use quorate_replication::Position;
 
 use crate::attached::Attached;
+use crate::checksum::Sums;
 use crate::log::Source;
 use crate::ltx::{self, Encoder, Packing};
-use crate::sums::Sums;
 
 #[derive(Debug)]
 pub(crate) struct ChangedPages {

@@ -12,12 +12,12 @@ use std::time::Duration;
 use quorate_platform::fs;
 use quorate_replication::change_files::expired;
 
+use crate::checksum::lock_page;
 use crate::error::{Error, IoContext};
 use crate::folder::{Folder, To, now_ms};
 use crate::image::file_page;
 use crate::ltx::{Decoder, Encoder, Header};
 use crate::plan::{ChangeFile, HOURS, MINUTES, SNAPSHOTS};
-use crate::sums::lock_page;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -15,17 +15,17 @@ use std::path::{Path, PathBuf};
 use quorate_platform::fs::{self, File};
 use quorate_replication::Position;
 
+use crate::checksum::{Sums, lock_page};
 use crate::error::{Error, IoContext};
 use crate::folder::{Folder, To, now_ms, sync_parent};
 use crate::header::DatabaseHeader;
 use crate::image::{Image, file_page};
 use crate::locks::{self, LockOp, lock};
 use crate::ltx::{self, Encoder};
-use crate::opened::{Opened, with_suffix};
+use crate::open_file::{Opened, with_suffix};
 use crate::plan;
 pub(crate) use crate::recovery::checkpoint_wal;
 use crate::recovery::remove_wal;
-use crate::sums::{Sums, lock_page};
 
 /// A database file to which a folder's changes are applied.
 #[derive(Debug)]

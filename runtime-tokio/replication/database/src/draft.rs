@@ -9,9 +9,9 @@ use std::path::Path;
 
 use quorate_platform::fs::{self, File};
 
+use crate::checksum::{Pages, lock_page, page_sum};
 use crate::image::file_page;
 use crate::ltx::{Decoder, Encoder, Header, Packing};
-use crate::sums::{Pages, lock_page, page_sum};
 
 /// Size of the pages in one segment, in bytes.
 const SEGMENT_BYTES: usize = 1 << 20;

@@ -22,9 +22,9 @@ use crate::change::Change;
 use crate::error::{Error, IoContext};
 use crate::image::Image;
 use crate::ltx::Header;
-use crate::opened::with_suffix;
-use crate::pace::PacedFile;
+use crate::open_file::with_suffix;
 use crate::plan::{self, ChangeFile, SNAPSHOTS};
+use crate::writeback::PacedFile;
 
 /// A folder of changes.
 #[derive(Clone, Debug)]

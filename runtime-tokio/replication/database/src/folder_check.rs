@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_platform::fs::{self, File};
 
+use crate::checksum::VERIFY_BYTES;
 use crate::error::{Error, IoContext};
 use crate::folder::Folder;
 use crate::ltx::Decoder;
 use crate::plan::ChangeFile;
-use crate::sums::VERIFY_BYTES;
 
 /// One pass over the files of a folder, which may be written to meanwhile.
 #[derive(Debug)]

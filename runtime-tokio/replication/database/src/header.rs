@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use crate::checksum::PAGE_SIZES;
 use crate::error::{Error, IoContext};
-use crate::sums::PAGE_SIZES;
 
 pub(crate) const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// The value of both file format version bytes in WAL mode.

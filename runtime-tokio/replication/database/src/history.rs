@@ -5,11 +5,11 @@
 //! depends on the number of changed pages rather than of commits, and no commit waits for the
 //! history.
 
+use crate::checksum::Pages;
 use crate::error::{Error, IoContext};
 use crate::folder::{Folder, To};
-use crate::gathered::Gathered;
+use crate::page_diff::Gathered;
 use crate::plan::{self, SNAPSHOTS};
-use crate::sums::Pages;
 
 /// A database's point-in-time history: a folder, and the checksums of its newest state.
 #[derive(Debug)]

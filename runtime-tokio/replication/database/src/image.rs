@@ -8,10 +8,10 @@ use std::path::Path;
 use quorate_platform::fs::{self, File};
 use quorate_replication::Position;
 
+use crate::checksum::{Sums, lock_page, page_sum};
 use crate::error::{Error, IoContext};
 use crate::ltx::{Decoder, Header};
-use crate::pace::Pacer;
-use crate::sums::{Sums, lock_page, page_sum};
+use crate::writeback::Pacer;
 
 /// A database's page checksums, and optionally the pages themselves.
 #[derive(Debug, Default)]

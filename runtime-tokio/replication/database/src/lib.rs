@@ -16,12 +16,12 @@
 //! | [`capture`], `change` | tailing the WAL; the resulting changes |
 //! | [`ltx`] | the file format of a change |
 //! | [`folder`], `plan`, `compaction` | stored changes; which of them lead to a given state; compaction and retention |
-//! | `image`, `sums` | page images; a checksum over all pages |
+//! | `image`, `checksum` | page images; a checksum over all pages |
 //! | [`copy`] | a database to which a folder's changes are applied |
 //! | [`replica`] | the same without a folder, for callers that store the changes elsewhere |
-//! | `gathered`, `draft` | the pages in which another replica differs; sending most of them ahead |
+//! | `page_diff`, `draft` | the pages in which another replica differs; sending most of them ahead |
 //! | `folder_check` | verifying a folder's files |
-//! | `pace` | long writes without one long fsync |
+//! | `writeback` | long writes without one long fsync |
 //! | `history` | a point-in-time history that is recorded periodically |
 //! | `prepare` | creating a database; switching one to WAL mode |
 //! | `origin`, `backup` | whether a file was left by a program or is a backup; preparing a backup for use |
@@ -35,7 +35,7 @@ mod attached;
 mod backup;
 pub mod capture;
 mod change;
-mod closed;
+mod checksum;
 mod compaction;
 pub mod copy;
 mod draft;
@@ -43,7 +43,6 @@ mod error;
 pub mod folder;
 mod folder_check;
 mod freelist;
-mod gathered;
 mod header;
 mod history;
 mod image;
@@ -52,30 +51,31 @@ mod integrity;
 mod locks;
 mod log;
 pub mod ltx;
-mod opened;
+mod offline_checksum;
+mod open_file;
 mod origin;
-mod pace;
+mod page_diff;
 mod plan;
 mod prepare;
 mod recovery;
 pub mod replica;
-mod sums;
 mod survey;
+mod writeback;
 
 pub use backup::copy_backup;
 pub use capture::{Capture, Change, Reach};
-pub use closed::PartialChecksum;
+pub use checksum::Captured;
 pub use compaction::Retention;
 pub use copy::Copy;
 pub use draft::Draft;
 pub use error::{Error, is_unreadable};
 pub use folder::{Folder, Position, To};
 pub use folder_check::FolderCheck;
-pub use gathered::Gathered;
 pub use history::Past;
 pub use integrity::find_corruption;
+pub use offline_checksum::PartialChecksum;
 pub use origin::{checksum_after, goes_on_from};
-pub use pace::{PacedFile, evict_part};
+pub use page_diff::Gathered;
 pub use prepare::create_empty;
 pub use replica::{Pages, Replica};
-pub use sums::Captured;
+pub use writeback::{PacedFile, evict_part};

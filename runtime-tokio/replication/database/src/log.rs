@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use crate::sums::page_sum;
+use crate::checksum::page_sum;
 
 const HEADER: u64 = 32;
 const FRAME: usize = 24;

@@ -16,7 +16,7 @@ use crc_fast::Digest;
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use twox_hash::XxHash32;
 
-use crate::sums::{PAGE_SIZES, SET, lock_page, new_digest};
+use crate::checksum::{PAGE_SIZES, SET, lock_page, new_digest};
 
 const MAGIC: &[u8; 4] = b"LTX1";
 /// Size of the header, in bytes.

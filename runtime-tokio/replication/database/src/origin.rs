@@ -13,14 +13,14 @@
 
 use std::path::Path;
 
+use crate::checksum::{lock_page, page_sum};
 use crate::error::{Error, IoContext};
 use crate::header::DatabaseHeader;
 use crate::image::Image;
 use crate::locks;
 use crate::log::{self, Evidence, Frame};
-use crate::opened::open_exclusive;
+use crate::open_file::open_exclusive;
 use crate::recovery::LeftoverWal;
-use crate::sums::{lock_page, page_sum};
 
 /// Returns whether the database at `path`, including its WAL, passed through one of the `checksums`
 /// states, given as checksums over all pages. Reads the whole database without changing it, and

@@ -10,7 +10,7 @@ use crate::error::{Error, IoContext};
 use crate::folder::sync_parent;
 use crate::header::{DatabaseHeader, MAGIC};
 use crate::locks;
-use crate::opened::{open_exclusive, sidecar};
+use crate::open_file::{open_exclusive, sidecar};
 
 /// SQLite's default page size.
 const PAGE_BYTES: u16 = 4_096;

@@ -13,8 +13,8 @@ use crate::header::DatabaseHeader;
 use crate::index;
 use crate::locks::{self, LockOp, lock};
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
-use crate::opened::{Opened, sidecar};
-use crate::pace::Pacer;
+use crate::open_file::{Opened, sidecar};
+use crate::writeback::Pacer;
 
 /// A WAL that programs have left behind.
 pub(crate) struct LeftoverWal {

@@ -13,19 +13,19 @@ use std::path::{Path, PathBuf};
 
 use quorate_platform::fs::{self, File, Metadata, OpenOptions};
 
+pub use crate::checksum::Pages;
+use crate::checksum::{Captured, Sums, VERIFY_BYTES, is_blank, lock_page, page_sum};
 use crate::error::{Error, IoContext};
 use crate::folder::sync_parent;
-use crate::gathered::Gathered;
 use crate::header::DatabaseHeader;
 use crate::image::{Image, file_page};
 use crate::locks;
 use crate::ltx::{self, Decoder};
-use crate::opened::open_exclusive;
-use crate::pace;
+use crate::open_file::open_exclusive;
+use crate::page_diff::Gathered;
 use crate::prepare::header_in_wal_mode;
 use crate::recovery::{checkpoint_pages, remove_wal};
-pub use crate::sums::Pages;
-use crate::sums::{Captured, Sums, VERIFY_BYTES, is_blank, lock_page, page_sum};
+use crate::writeback;
 
 /// A database file to which changes are applied.
 #[derive(Debug)]
@@ -240,7 +240,7 @@ impl Replica {
     /// Fsyncs the applied changes.
     pub fn settle(&mut self) -> Result<(), Error> {
         self.file().sync_all().doing("write", &self.path)?;
-        self.image.pacer = pace::Pacer::default();
+        self.image.pacer = writeback::Pacer::default();
         self.stamp = Some(file_stamp(&self.file().metadata().doing("read", &self.path)?));
         Ok(())
     }
@@ -250,7 +250,7 @@ impl Replica {
         if name.exists() {
             return Ok(());
         }
-        let unfinished = crate::opened::with_suffix(name, ".unfinished");
+        let unfinished = crate::open_file::with_suffix(name, ".unfinished");
         let keep = || {
             // The program can write to this directory, so a link with that name must not be followed.
             match fs::remove_file(&unfinished) {
@@ -263,7 +263,7 @@ impl Replica {
                 OpenOptions::new().write(true).create_new(true).mode(mode),
                 &unfinished,
             )?;
-            pace::copy(&from, to)?;
+            writeback::copy(&from, to)?;
             fs::rename(&unfinished, name)?;
             sync_parent(name)
         };

@@ -7,15 +7,15 @@ use std::time::Duration;
 use quorate_replication::tail::{Tail, WalIndexState};
 
 use crate::attached::{Attached, Index};
+use crate::checksum::{Sums, lock_page, page_sum};
 use crate::error::{Error, IoContext};
 use crate::freelist;
 use crate::header::DatabaseHeader;
 use crate::image::file_page;
 use crate::index;
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
-use crate::opened::Opened;
+use crate::open_file::Opened;
 use crate::replica::{FileStamp, file_stamp};
-use crate::sums::{Sums, lock_page, page_sum};
 
 /// Maximum number of scan attempts. One fails if a program opens or closes the database, or is
 /// about to restart the WAL.

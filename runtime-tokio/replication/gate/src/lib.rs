@@ -24,7 +24,7 @@
 #[path = "linux.rs"]
 mod system;
 #[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
-#[path = "elsewhere.rs"]
+#[path = "unsupported.rs"]
 mod system;
 
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
@@ -49,7 +49,7 @@ mod probe;
 #[cfg(target_os = "linux")]
 mod restart;
 #[cfg(not(target_os = "linux"))]
-#[path = "restart_elsewhere.rs"]
+#[path = "restart_unsupported.rs"]
 mod restart;
 mod waits;
 

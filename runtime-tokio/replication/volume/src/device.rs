@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_volume::pace::Sample;
+use quorate_volume::throttle::Sample;
 use quorate_volume::{Error, Io, Outcome, Replica, Session, ext4};
 
 use crate::host::{Failure, Volume};

@@ -18,7 +18,7 @@ use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_platform::{fs, users};
 use quorate_programs::backend::errors::UserError;
-use quorate_programs::backend::stack::needs;
+use quorate_programs::backend::stack::requirements;
 use quorate_programs::backend::{self, find_user};
 use quorate_programs::environment;
 use quorate_programs::executable::{self, Defect};
@@ -436,9 +436,11 @@ impl Inspector {
     async fn check_project(&self) -> Result<(), String> {
         let Some(stack) = &self.definition.stack else { return Ok(()) };
         let project = self.provisions.open_project(stack).await.map_err(|it| it.to_string())?;
-        needs::check_paths(&project).and(needs::check_data(stack)).map_err(|it| it.to_string())?;
+        requirements::check_paths(&project)
+            .and(requirements::check_data(stack))
+            .map_err(|it| it.to_string())?;
         if self.is_alone().await == Some(true) {
-            needs::check_ports(&project).map_err(|it| it.to_string())?;
+            requirements::check_ports(&project).map_err(|it| it.to_string())?;
         }
         neighbours::check(&self.provisions, &self.definition, &project)
             .await

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_core::apps::lifecycle::agent::Command;
-use quorate_core::apps::ring::words::{FromProgram, MAX_WORD_BYTES, ToProgram};
+use quorate_core::apps::ring::protocol::{FromProgram, MAX_WORD_BYTES, ToProgram};
 use quorate_core::apps::ring::{MAX_PARTITIONS, RingInput};
 use quorate_core::apps::values::{Name, Ready};
 use quorate_platform::socket::ShortPath;

@@ -41,9 +41,9 @@ use tracing::{info, warn};
 
 use crate::Apps;
 use crate::instances::{Instances, Refusal};
-use crate::kept::KeptContainers;
 use crate::local_state::LocalState;
 use crate::partitions::Partitions;
+use crate::retained::KeptContainers;
 use crate::steps::Steps;
 use crate::support::advertise_features;
 use crate::undo::{OpenParts, Preparations};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use fuser::Errno;
-use quorate_control::long::pieces_of;
+use quorate_control::blob_stream::pieces_of;
 use quorate_control::protocol::{
     BatchChange, Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc, VersionDoc,
 };

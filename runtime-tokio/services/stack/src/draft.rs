@@ -9,11 +9,11 @@ use quorate_apps::stack::{Service, Stack, VOLUME, secret_name};
 use quorate_apps::values::{Name, Span};
 use serde_json::{Value as Json, json};
 
-use crate::earlier::Earlier;
 use crate::error::Error;
 use crate::model::{built_image, dependencies, entries_mut, services, take, text};
 use crate::mounts::Mounts;
 use crate::ports::{Ports, Target};
+use crate::previous_version::Earlier;
 use crate::project::{Mount, Project};
 use crate::reading::Reading;
 use crate::settings::{Command, Options, Settings, wrong};

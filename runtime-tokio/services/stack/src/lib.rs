@@ -12,7 +12,7 @@
 //! | `compose`, `files`, `reading`, `checkout` | find Compose, and have it read a project |
 //! | `variables`, `templates`, `assignment` | merge its variables with the stored ones, and change them later |
 //! | [`substitution`], `command_line` | Compose's rules for `${NAME}`, and for a command in one string |
-//! | `draft`, `earlier`, `mounts`, `ports`, `site`, `settings` | turn that into a definition and a [`Project`] |
+//! | `draft`, `previous_version`, `mounts`, `ports`, `site`, `settings` | turn that into a definition and a [`Project`] |
 //! | [`shipment`], `databases`, `rules` | select the files that a deploy uploads |
 //! | `planning`, `migrate` | list its mounts for the plan; read what 0.3.0 has stored |
 //! | `project`, `encoding`, `model` | the project as it is stored, and access to its JSON |
@@ -44,7 +44,6 @@ mod databases;
 pub mod delivery;
 mod dockerfile;
 mod draft;
-mod earlier;
 mod encoding;
 mod error;
 mod export;
@@ -55,6 +54,7 @@ mod model;
 mod mounts;
 mod planning;
 mod ports;
+mod previous_version;
 mod project;
 mod reading;
 mod release;
@@ -75,13 +75,13 @@ pub use checkout::Checkout;
 pub use compose::Compose;
 pub use dockerfile::dockerfile_at;
 pub use draft::Draft;
-pub use earlier::Earlier;
 pub use error::Error;
 pub use export::ExportedFile;
 pub use files::{Files, USUAL_NAMES};
 pub use machine::MachinePort;
 pub use migrate::{plan_of as plan_of_earlier_release, unreplicated_paths};
 pub use planning::ImageVolumes;
+pub use previous_version::Earlier;
 pub use project::{Mount, OWN_DIRECTORY, Place, Project, anonymous_place, describe_place};
 pub use reading::Reading;
 pub use render::{

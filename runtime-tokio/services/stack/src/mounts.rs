@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use quorate_apps::stack::Local;
 use serde_json::{Value as Json, json};
 
-use crate::earlier::Earlier;
 use crate::error::Error;
 use crate::model::{
     entries, entries_mut, items, items_mut, literal, replicas, services, take, text,
 };
+use crate::previous_version::Earlier;
 use crate::project::{Place, Project, anonymous_place};
 use crate::reading::Reading;
 use crate::settings::{Options, Settings};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use quorate_content::shape::{
+use quorate_content::layout::{
     BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, RUN_GROUPS, Shape, hashes,
 };
 use quorate_mirror::bucket::SharedBlobs;
@@ -12,7 +12,7 @@ use quorate_mirror::inventory::Item;
 use quorate_store::hash::Hash;
 
 use super::{Bucket, Fetched, Reply, decode};
-use crate::node::content::shelf::parse_hash;
+use crate::node::content::blob_store::parse_hash;
 
 pub(super) fn inventory_name(store: &Hash, mirror: &str) -> String {
     format!("inventories/{store}/{mirror}")

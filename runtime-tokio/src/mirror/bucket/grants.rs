@@ -8,7 +8,7 @@ use quorate_store::hash::Hash;
 use serde::de::DeserializeOwned;
 
 use super::{Bucket, Fetched, decode, encode};
-use crate::node::content::shelf::parse_hash;
+use crate::node::content::blob_store::parse_hash;
 
 /// The directory of the mirrors' admissions.
 pub(super) const ADMISSIONS: &str = "admissions";

@@ -22,7 +22,7 @@ use super::{Bucket, Fetched, decode, encode};
 use crate::disk::files;
 use crate::disk::storage::{FILE_NAME, Storage};
 use crate::node::Node;
-use crate::node::content::shelf::parse_hash;
+use crate::node::content::blob_store::parse_hash;
 
 /// Size in bytes from which a segment is closed.
 const SEGMENT_BYTES: usize = 4 << 20;

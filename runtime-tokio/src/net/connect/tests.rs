@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
 use crate::net::accept::greet;
-use crate::net::rooms::{Rooms, greeting, read_endpoint_name};
+use crate::net::shared_listener::{Rooms, greeting, read_endpoint_name};
 use crate::net::tls::Identity;
 use crate::net::{Listener, Liveness};
 

@@ -11,7 +11,7 @@ use quorate_mesh::mux::{Class, Read, StreamId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Connection, lock};
-use crate::net::tally::Tally;
+use crate::net::traffic::Tally;
 
 /// One stream of a multiplexed connection.
 pub(crate) struct MuxStream {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_content::shape::Part;
+use quorate_content::layout::Part;
 use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 use tokio::time::{Instant, sleep};

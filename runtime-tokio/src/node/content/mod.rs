@@ -1,17 +1,17 @@
 //! Blobs: values that are too large for an entry and are stored outside the record log. This module
 //! defines their storage, retention and errors.
 //!
-//! For writing, reading and fetching blobs through a node, see [`node::long`](crate::node::long).
+//! For writing, reading and fetching blobs through a node, see [`node::blobs`](crate::node::blobs).
 
+pub mod blob_store;
 mod cache;
-pub mod shelf;
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_content::Why;
-use quorate_content::shape::{GROUP_BYTES, Part};
+use quorate_content::layout::{GROUP_BYTES, Part};
 pub use quorate_store::reference::Reference;
 use quorate_store::store::Change;
 

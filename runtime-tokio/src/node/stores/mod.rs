@@ -35,7 +35,7 @@
 //! ```
 
 pub mod declared;
-mod keeper;
+mod reconciler;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -54,13 +54,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::disk::damage::is_unreadable;
 use crate::host::{secret, wall};
-use crate::net::rooms::Rooms;
+use crate::net::shared_listener::Rooms;
 use crate::net::{Net, TokioNet};
 use crate::node::data_dir::{DataDirError, secondary};
 use crate::node::{Node, NodeError};
 use crate::task;
 use declared::{Declared, MAX_NAME_BYTES, MAX_STORES};
-use keeper::StoreReconciler;
+use reconciler::StoreReconciler;
 
 /// Name of the directory of secondary stores inside a node's data directory.
 pub const DIR: &str = secondary::STORES_DIR;
@@ -236,7 +236,7 @@ impl Stores {
         reconciler.reconcile().await;
         let reconciler = Arc::new(Mutex::new(reconciler));
         let stop = CancellationToken::new();
-        let follow = keeper::follow(node.clone(), Arc::clone(&reconciler), stop.clone());
+        let follow = reconciler::follow(node.clone(), Arc::clone(&reconciler), stop.clone());
         let task = AbortOnDropHandle::new(task::spawn(follow));
         let running = RunningStores { stop, keeper: Arc::clone(&reconciler), task };
         Ok((Stores { node, keeper: reconciler, opened, kept: statuses }, running))

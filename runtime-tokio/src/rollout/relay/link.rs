@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::board::Board;
 use super::conversation::{Conversation, Effect, Now, Ticket};
 use super::refused::Reason;
 use super::socket::{self, Address, Received, Socket, SocketError};
+use super::status::Board;
 use super::{Disagreement, Incoming, Outcome};
 use crate::host::random::random_u64;
 use crate::host::wall;

@@ -22,12 +22,12 @@
 //! board         status for operators
 //! ```
 
-mod board;
 mod conversation;
 mod frames;
 mod link;
 mod refused;
 mod socket;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,17 +41,17 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-pub use board::RelayStatus;
 #[doc(inline)]
 pub use quorate_quorum::relay_view::{Disagreement, Fault};
+pub use status::RelayStatus;
 
 use super::roots::{self, RootsError};
 use crate::host::wall;
 use crate::task;
-use board::Board;
 use conversation::{Conversation, ConversationConfig, MAX_OUTGOING};
 use link::{Publication, RelayTask, RelayWork, Subscriptions};
 use socket::Address;
+use status::Board;
 
 /// Maximum number of Nostr relays per node.
 pub const MAX_RELAYS: usize = 16;

@@ -5,7 +5,7 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::lifecycle::agent::{Command, Event, Office};
 use quorate_core::apps::lifecycle::virtual_ip::Event as Lending;
 use quorate_core::apps::record::{Report, State};
-use quorate_core::apps::ring::words::{FromProgram, ToProgram};
+use quorate_core::apps::ring::protocol::{FromProgram, ToProgram};
 use quorate_core::apps::ring::{Order, RingInput};
 
 use super::operations::{Act, Flaw, Outlet};

@@ -11,8 +11,8 @@
 
 use quorate_core::apps::definition::partition_data::PartitionData;
 use quorate_core::apps::record::{Key, Table, encode};
+use quorate_core::apps::ring::protocol::{FromProgram, ToProgram};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat, Write};
-use quorate_core::apps::ring::words::{FromProgram, ToProgram};
 use quorate_core::apps::ring::{Order, Partition, RingInput};
 use quorate_core::apps::values::{Id, Span as Duration};
 use quorate_core::machine::sorted::SortedMap;

@@ -5,7 +5,7 @@ use quorate_core::apps::deploy::{Change, Origin, Phase};
 use quorate_core::apps::lifecycle::agent;
 use quorate_core::apps::record::{Key, PLACER, features_key};
 use quorate_core::apps::ring::RingInput;
-use quorate_core::apps::ring::words::FromProgram;
+use quorate_core::apps::ring::protocol::FromProgram;
 use quorate_core::cluster::{WatchEnd, WatchUpdate};
 use quorate_core::registry::{self, Holder, Query, Reply};
 use quorate_core::supervisor::registry::write_change;

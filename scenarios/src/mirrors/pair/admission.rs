@@ -4,7 +4,7 @@
 use quorate_app_scenarios::fuzz::Mark;
 use quorate_core::identity::Identity;
 use quorate_core::machine::{Input, NodeId, WallTime};
-use quorate_core::mirror::books::{Reason, Refusal, Trust};
+use quorate_core::mirror::accounting::{Reason, Refusal, Trust};
 use quorate_core::mirror::statement::{Notice, Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
 use quorate_core::mirror::{Command, Message};

@@ -2,7 +2,7 @@
 
 use quorate_app_scenarios::fuzz::Mark;
 use quorate_core::machine::{Cx, Input, Machine, Recorded, Time, WallTime};
-use quorate_core::mirror::books::{Books, Terms, Trust};
+use quorate_core::mirror::accounting::{Books, Terms, Trust};
 use quorate_core::mirror::{Body, Command, Config, Event, Message, Mirror, Record};
 use quorate_sim::{Rng, ensure, require};
 

@@ -3,8 +3,8 @@
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::mirror::Message;
+use quorate_core::mirror::accounting::{LEASE_MS, Reason, Refusal};
 use quorate_core::mirror::audit::{EntryPosition, PLACES};
-use quorate_core::mirror::books::{LEASE_MS, Reason, Refusal};
 use quorate_core::mirror::statement::{Notice, Receipt, Signed, Statement, Token};
 use quorate_core::store::Founding;
 use quorate_sim::{HostCx, System as _};

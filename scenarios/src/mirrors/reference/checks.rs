@@ -2,7 +2,7 @@
 
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, Time};
-use quorate_core::mirror::books::{Leaving, Reason};
+use quorate_core::mirror::accounting::{Leaving, Reason};
 use quorate_core::mirror::statement::{Signed, Statement};
 use quorate_core::mirror::{Body, Event, Eviction, Message, Mirror, Record};
 use quorate_sim::secs;

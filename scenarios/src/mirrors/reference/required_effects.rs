@@ -2,7 +2,7 @@
 
 use quorate_core::hash::Hash;
 use quorate_core::machine::{Input, NodeId};
-use quorate_core::mirror::books::Lease;
+use quorate_core::mirror::accounting::Lease;
 use quorate_core::mirror::{Body, Command, Entitled, Eviction, Message, Mirror};
 
 use super::{MirrorCause, MirrorChecker, MirroredStore, RequiredResponse};

@@ -1,8 +1,9 @@
 //! The actions of peers and the operator on the node under test.
 
 use bytes::Bytes;
-use quorate_core::content::{self, shape::Part};
+use quorate_core::content::{self, layout::Part};
 use quorate_core::entry::Op;
+use quorate_core::gossip::{MAX_NEWS, News};
 use quorate_core::handshake::{self, Introduction, MAX_ADDRESS, Reason, feature};
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
@@ -11,7 +12,6 @@ use quorate_core::node::{
     Command, Contact, MAX_CONTACTS, MAX_CONTACTS_SENT, MAX_FORGERIES, MAX_STRIKES, Message,
     SMALL_MESH, STRIKES_MS,
 };
-use quorate_core::spread::{MAX_NEWS, News};
 use quorate_core::store::{Change, Founding};
 use quorate_core::transfer::{self, PAGE_ENTRIES};
 use quorate_core::{gap, providers};

@@ -10,13 +10,13 @@ use quorate_core::detector::{
     DEATH_TIMEOUTS, INITIAL_TIMEOUT_MS, INTERVAL_MS, MIN_DEATH_MS, SUSPECT_INTERVALS,
 };
 use quorate_core::gap;
+use quorate_core::gossip::{MAX_NEWS, News};
 use quorate_core::handshake::{self, HELLO_ATTEMPTS, RETRY_MS, Reason, feature};
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_core::membership::State;
 use quorate_core::node::{Command, Disconnect, Event, MAX_STRIKES, Message, Node, Notice};
-use quorate_core::spread::{MAX_NEWS, News};
 use quorate_core::store::Refusal;
 use quorate_core::transfer::{self, PAGE_ENTRIES};
 use quorate_sim::marks;

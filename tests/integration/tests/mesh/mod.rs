@@ -11,7 +11,7 @@ use quorate_core::hash::Hash;
 use quorate_runtime_tokio::disk::journal::Journal;
 use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::host::Settings;
-use quorate_runtime_tokio::net::rooms::Rooms;
+use quorate_runtime_tokio::net::shared_listener::Rooms;
 use quorate_runtime_tokio::net::{Listener, Net, TokioNet};
 use quorate_runtime_tokio::node::data_dir::{DataDir, OldJournal};
 use quorate_runtime_tokio::node::{Node, Options};

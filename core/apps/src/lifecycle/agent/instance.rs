@@ -1,4 +1,4 @@
-//! One application on one node: compares the desired state from [`duty`](crate::lifecycle::desired_state) with the
+//! One application on one node: compares the desired state from [`desired_state`](crate::lifecycle::desired_state) with the
 //! actual state and takes the next action.
 //!
 //! Reconciliation is level-triggered. An instance remembers no intentions and recomputes the

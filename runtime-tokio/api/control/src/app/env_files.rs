@@ -10,7 +10,7 @@ use quorate_runtime_tokio::host::secret;
 use quorate_secrets::Value;
 
 use super::Apps;
-use crate::hosted::{Hosted, Replies};
+use crate::handles::{Hosted, Replies};
 use crate::protocol::Failure;
 
 /// Like [`Apps::seal_env`], for the commands that are not about applications.

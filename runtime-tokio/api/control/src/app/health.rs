@@ -19,7 +19,7 @@ use quorate_runtime_tokio::node::cluster::{self, ClusterError, Read};
 
 use super::status::{NodeNames, app_status, unreadable_app_status};
 use super::{deployment, node_names, secrets, stops};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::app::{AppDoc, DatabaseDoc};
 

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::status::unreadable_app_status;
 use super::{Apps, health, node_names, nodes, restoring};
-use crate::hosted::{Hosted, Replies, send};
+use crate::handles::{Hosted, Replies, send};
 use crate::protocol::app::{AppAnswer, AppDoc, DatabaseDoc, NodeDoc};
 use crate::protocol::{Failure, Reply};
 
@@ -45,7 +45,7 @@ impl Overview {
             let mut doc = health::assess(&view, &names, &members, (name, app));
             restoring::annotate(&cluster, &view, &mut doc).await;
             doc.moves = moves.of(name);
-            apps.push((crate::concealment::filter(doc), moves.totals(name)));
+            apps.push((crate::redaction::filter(doc), moves.totals(name)));
         }
         let newer = view.unread().filter(|name| view.app(name).is_none());
         apps.extend(newer.map(|name| (unreadable_app_status(name), Totals::default())));

@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use super::Apps;
 use crate::boxed::boxed;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::lines;
 use crate::protocol::app::AppAnswer;
 use crate::protocol::{Failure, Reply};

@@ -1,4 +1,4 @@
-//! Reports the [mark](quorate_core::procedures::mark) of an unfinished restore.
+//! Reports the [mark](quorate_core::procedures::restore_marker) of an unfinished restore.
 
 use quorate_core::apps::record::{RESTORING, View};
 pub(crate) use quorate_core::procedures::explain_unfinished_restore as explanation;

@@ -15,7 +15,7 @@ use quorate_secrets::{MAX_VALUE_BYTES, Value};
 use tokio::time::{Instant, sleep};
 
 use super::{Apps, MAX_ATTEMPTS, POLL_INTERVAL};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::app::{AppAnswer, AppDoc};
 use crate::protocol::deploy::SecretDoc;
 use crate::protocol::{Code, Failure};

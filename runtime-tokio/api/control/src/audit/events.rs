@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::log;
 use crate::date::now_ms;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::properties::Audit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -29,7 +29,7 @@ use tracing::{debug, warn};
 use super::events;
 use super::files::{Files, parse};
 use crate::date::now_ms;
-use crate::hosted::{Hosted, blocking};
+use crate::handles::{Hosted, blocking};
 use crate::lines;
 use crate::protocol::audit::AuditRecord;
 

@@ -30,7 +30,7 @@ use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, REPLY_QUEUE};
+use crate::handles::{Hosted, REPLY_QUEUE};
 use crate::protocol::app::AppAsk;
 use crate::protocol::backup::RestoreOptions;
 use crate::protocol::{Code, Failure};

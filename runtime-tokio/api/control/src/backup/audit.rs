@@ -4,7 +4,7 @@ use quorate_backup::Contents;
 
 use super::support::{Source, at, blocking, failure, reply, send_bytes};
 use crate::audit::files::{Files, parse};
-use crate::hosted::{Hosted, Replies};
+use crate::handles::{Hosted, Replies};
 use crate::lines;
 use crate::protocol::Failure;
 use crate::protocol::audit::AuditQuery;

@@ -27,7 +27,7 @@ use tracing::{debug, info};
 
 use super::support::{PIECE_BYTES, backups, blocking, reply, send_bytes};
 use crate::backup_state::TEMPORARY;
-use crate::hosted::{Hosted, Replies};
+use crate::handles::{Hosted, Replies};
 use crate::lines;
 use crate::protocol::backup::BackupAnswer;
 use crate::protocol::{Code, Failure};

@@ -5,7 +5,7 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::read::Snapshot;
 
 use crate::failures::{node_failure, write_failure};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::{CheckDoc, Failure};
 
 /// The mark's key.

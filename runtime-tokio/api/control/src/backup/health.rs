@@ -3,7 +3,7 @@
 use super::marker::Marker;
 use super::schedule::awaits_data;
 use crate::date::{now_ms, utc};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::backup::BackupStatusDoc;
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::support::{cluster_failure, malformed, refused};
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::names::{self, NAMES};
 use crate::protocol::{CheckDoc, Failure};
 

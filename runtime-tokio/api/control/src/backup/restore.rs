@@ -14,7 +14,7 @@ use super::{app, audit, half_restored, store};
 use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, Replies};
+use crate::handles::{Hosted, Replies};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
 use crate::stores::visit_all;

@@ -5,7 +5,7 @@ use quorate_core::procedures::backup::parts::{Message, PartWriter, Receiver};
 use tokio::sync::mpsc;
 
 use super::support::failure;
-use crate::hosted::{REPLY_QUEUE, Replies};
+use crate::handles::{REPLY_QUEUE, Replies};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure, Reply};
 

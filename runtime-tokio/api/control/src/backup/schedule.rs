@@ -17,7 +17,7 @@ use crate::backup_state::Schedule;
 use crate::cluster::incomplete;
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::backup::CreatedDoc;
 use crate::protocol::{Code, Failure};
 

@@ -16,7 +16,7 @@ use quorate_secrets::{Sealed, Value};
 
 use super::support::refused;
 use crate::artifacts::{artifact_failure, open_key};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::Failure;
 
 /// The prefix of a value's key in a backup. Earlier versions drop it with the other records of nodes, so

@@ -28,7 +28,7 @@ use tracing::warn;
 use super::save::defect;
 use super::snapshots::{self, Destination, failure};
 use crate::date::now_ms;
-use crate::hosted::{Hosted, blocking};
+use crate::handles::{Hosted, blocking};
 use crate::protocol::backup::CreatedDoc;
 use crate::protocol::{Code, Failure};
 

@@ -11,7 +11,7 @@ use quorate_core::apps::record::{Key, View};
 use quorate_core::apps::values::Name;
 use quorate_core::procedures::backup::location::{Newest, find_newest, prune};
 use quorate_core::procedures::backup::parts::Copied;
-use quorate_core::procedures::mark::is_marked;
+use quorate_core::procedures::restore_marker::is_marked;
 use quorate_runtime_tokio::node::cluster::Read;
 
 use super::databases::from_any_replica;
@@ -23,7 +23,7 @@ use super::{increments, mounted, secrets};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, Replies, blocking};
+use crate::handles::{Hosted, Replies, blocking};
 use crate::protocol::backup::{BackupAnswer, CreatedDoc};
 use crate::protocol::{Code, Failure};
 

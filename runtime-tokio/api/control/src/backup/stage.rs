@@ -15,7 +15,7 @@ use super::scratch::give_to_node;
 use super::support::{at, backups, failure, refused};
 use crate::backup_state::{Held, TEMPORARY};
 use crate::date::{now_ms, utc};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::backup::{RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
 

@@ -13,7 +13,7 @@ use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::Reference;
-use quorate_runtime_tokio::node::content::shelf::Pin;
+use quorate_runtime_tokio::node::content::blob_store::Pin;
 use quorate_runtime_tokio::node::read::{Item, Keys, Value};
 use tokio::time::timeout;
 
@@ -21,7 +21,7 @@ use super::half_restored;
 use super::records::RowReader;
 use super::support::{Source, failure, refused};
 use crate::failures::{node_failure, write_failure};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::import::write_rows;
 use crate::protocol::{Code, Failure};
 use crate::token::{TOKENS, is_reserved};

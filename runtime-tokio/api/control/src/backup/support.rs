@@ -11,8 +11,8 @@ use quorate_runtime_tokio::node::read::Keys;
 
 use crate::backup_state::Backups;
 use crate::failures::node_failure;
-pub(super) use crate::hosted::blocking;
-use crate::hosted::{Hosted, Replies, send};
+pub(super) use crate::handles::blocking;
+use crate::handles::{Hosted, Replies, send};
 use crate::protocol::backup::BackupAnswer;
 use crate::protocol::{Code, Failure, Reply};
 use crate::refusals;

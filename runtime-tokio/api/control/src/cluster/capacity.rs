@@ -7,7 +7,7 @@ use quorate_core::registry::Level;
 use quorate_platform::limits::memory_bytes;
 use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::ranges::EtcdDoc;
 

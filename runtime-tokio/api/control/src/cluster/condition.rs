@@ -8,7 +8,7 @@ use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{Condition, Repair, Role, Seat};
 use quorate_units::format_millis_exact;
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::peer_reports::ask_leader;
 use crate::protocol::CheckDoc;
 use crate::protocol::cluster::{ClusterDoc, TimingDoc};

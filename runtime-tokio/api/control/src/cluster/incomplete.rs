@@ -10,7 +10,7 @@ use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, Read, Refusal, RegistrySnapshot, WriteOptions,
 };
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::cluster::{Answer, ReadDoc};
 use crate::protocol::{CheckDoc, Failure};
 use crate::token::is_reserved;

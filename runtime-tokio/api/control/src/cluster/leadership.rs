@@ -6,7 +6,7 @@ use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Read};
 
 use super::PROBE_KEY;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::nodes::resolve_target;
 use crate::peer_reports::ask_leader;
 use crate::protocol::Failure;

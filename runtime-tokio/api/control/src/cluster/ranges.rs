@@ -12,7 +12,7 @@ use quorate_runtime_tokio::node::cluster::{
 };
 use tokio::time::timeout;
 
-use crate::hosted::{EtcdStats, Replies, send};
+use crate::handles::{EtcdStats, Replies, send};
 use crate::protocol::cluster::{Answer, FenceDoc, ReadDoc};
 use crate::protocol::ranges::{KeysDoc, LimitsDoc, SelectDoc};
 use crate::protocol::{Blob, Code, Failure, Reply};

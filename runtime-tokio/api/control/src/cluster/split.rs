@@ -2,7 +2,7 @@
 //!
 //! The halves are never merged, because neither can tell which one to keep.
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 
 /// The name of the check, which is also a label in the metrics.

@@ -3,7 +3,7 @@
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{Halt, Levels};
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::{CheckDoc, Failure};
 
 /// The name of the check, which is also a label in the metrics.

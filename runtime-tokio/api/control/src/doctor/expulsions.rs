@@ -4,7 +4,7 @@ use quorate_core::machine::NodeId;
 
 use super::MAX_LISTED;
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::{CheckDoc, Failure};
 
 pub(super) async fn examine(hosted: &Hosted) -> Result<Option<CheckDoc>, Failure> {

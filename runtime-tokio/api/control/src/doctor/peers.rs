@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::lines;
 use crate::peer_reports::{ROOM, Report, StrandedMembers, ask};
 use crate::protocol::CheckDoc;

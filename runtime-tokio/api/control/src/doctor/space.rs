@@ -1,10 +1,10 @@
 //! The `disk` check: whether each volume with this node's data accepts writes.
 
-use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
+use quorate_runtime_tokio::node::content::blob_store::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::disk;
 use quorate_units::format_size;
 
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 use crate::volumes::{find_fault, folders};
 

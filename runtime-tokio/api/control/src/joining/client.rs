@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use super::{server, state};
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::joining_state::{Joining, REPLACE_MEMBER};
 use crate::protocol::Failure;
 

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use crate::failures::{node_failure, write_failure};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::names::NAMES;
 use crate::protocol::{Code, Failure};
 use crate::refusals;

@@ -12,7 +12,7 @@ use tracing::trace;
 
 use super::client;
 use super::wire::{self, ROOM, SignedRequest, SignedResponse};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::joining_state::Joining;
 
 /// Shorter than TCP's first retransmission, so that a machine that has just booted is reached soon.

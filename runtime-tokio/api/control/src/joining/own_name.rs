@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::{server, state};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::joining_state::Joining;
 use crate::protocol::Failure;
 use crate::stores::{Store, Writability};

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::wire::ROOM;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::joining_state::Joining;
 
 /// Interval between checks of a seed. A new node at its address joins within this time.

@@ -23,7 +23,7 @@ use super::tokens;
 use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use crate::audit;
 use crate::failures::write_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::joining_state::{Joining, Secret};
 use crate::names;
 use crate::protocol::Failure;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::audit;
 use crate::date::now_ms;
 use crate::failures::write_failure;
-use crate::hosted::{Hosted, Replies, send};
+use crate::handles::{Hosted, Replies, send};
 use crate::joining_state::TOKEN_PREFIX;
 use crate::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
 use crate::protocol::properties::Audit;

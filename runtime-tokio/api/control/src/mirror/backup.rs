@@ -7,7 +7,7 @@ use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::mirror::{Backup, BackupError, Mirror};
 
 use crate::date::{now_ms, utc};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::mirror::MirrorAnswer;
 use crate::protocol::{Code, Failure};
 use crate::scrub_state::Outcome;

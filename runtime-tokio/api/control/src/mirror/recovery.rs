@@ -9,19 +9,19 @@ use std::time::Duration;
 use quorate_core::invitation::Invitation;
 use quorate_core::machine::{NodeId, bug};
 use quorate_core::mirror::Mirror as Machine;
-use quorate_core::mirror::books::MirroredStore;
+use quorate_core::mirror::accounting::MirroredStore;
 use quorate_core::node::{Contact, JoinError};
 use quorate_core::store::Founding;
 use quorate_core::ticket::Ticket;
 use quorate_runtime_tokio::mirror::replica_address;
-use quorate_runtime_tokio::net::rooms;
+use quorate_runtime_tokio::net::shared_listener;
 use quorate_runtime_tokio::node::NodeError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::lines;
 use crate::protocol::Failure;
 
@@ -40,7 +40,7 @@ pub(crate) async fn serve(hosted: &Hosted) {
             // The members of a secondary store are at an endpoint behind their listeners. So are
             // the other mirrors of any store, and an owner may have no address.
             let is_main = |it: &MirroredStore| {
-                it.contacts.iter().any(|at| rooms::split(&at.address).0 == at.address)
+                it.contacts.iter().any(|at| shared_listener::split(&at.address).0 == at.address)
                     || it.contacts.iter().all(|at| at.node != owner)
             };
             let stores =

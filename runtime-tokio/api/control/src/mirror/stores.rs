@@ -11,7 +11,7 @@ use quorate_runtime_tokio::mirror::{BlobStatus, Mirror};
 use quorate_runtime_tokio::node::stores::{FIRST, Stores};
 
 use super::verdict_name;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::ids::full_id;
 use crate::protocol::mirror::{BucketDoc, MirroredBlobsDoc, MirroredStoreDoc, SideDoc};
 use crate::protocol::{CheckDoc, Failure};

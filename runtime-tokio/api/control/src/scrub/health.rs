@@ -3,7 +3,7 @@
 use quorate_units::format_size;
 
 use crate::date::utc;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::scrub::{DamageDoc, DamageState, ScrubStatusDoc};
 use crate::scrub_state::Outcome;

@@ -8,7 +8,7 @@ use quorate_runtime_tokio::node::data_dir::JOURNAL_DIR;
 use quorate_runtime_tokio::scrub::{Cursor, Step};
 
 use crate::backup_state::restore_advice;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 
 const LOST: &str = "it has lost records";
 const FETCHED: &str = "they are fetched from the leader";

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::units::Units;
 use crate::audit;
 use crate::date::now_ms;
-use crate::hosted::{Hosted, blocking};
+use crate::handles::{Hosted, blocking};
 use crate::protocol::properties::Audit;
 use crate::protocol::scrub::{DamageDoc, DamageState, PassDoc, ScrubReportDoc};
 use crate::scrub_state::{Outcome, Place, Request, Scrubber};

@@ -14,7 +14,7 @@ use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
 use super::journal;
 use crate::address;
 use crate::audit::files::Files;
-use crate::hosted::{Hosted, blocking};
+use crate::handles::{Hosted, blocking};
 use crate::scrub_state::Place;
 use crate::volumes::{find_fault, folders};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Store, visit_secondary};
-use crate::hosted::{Hosted, blocking};
+use crate::handles::{Hosted, blocking};
 use crate::protocol::{Code, Failure};
 
 /// The wait for the disk from which it counts towards [`DISK_TIMEOUT`] during a report, and the pause

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::Synced;
-use quorate_runtime_tokio::node::long::UncopiedBlobs;
+use quorate_runtime_tokio::node::blobs::UncopiedBlobs;
 use tokio::time::{Instant, sleep};
 
 use super::{Store, visit_all, visit_secondary};
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::mirror::stores::mirrors_of;
 use crate::protocol::{Code, Failure};
 

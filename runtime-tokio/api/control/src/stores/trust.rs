@@ -8,7 +8,7 @@ use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log, trust_repl
 
 use super::{Store, visit_all};
 use crate::failures::data_dir_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::Failure;
 
 /// Maximum time a suspect store may take to fetch entries from its connected peers.

@@ -14,7 +14,7 @@ use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::{Zone, ZoneId};
 
 use crate::date::{now_ms, utc};
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::zone::{FollowedDoc, OtherDoc, WitnessDoc, ZoneDoc};
 

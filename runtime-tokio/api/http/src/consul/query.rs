@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use super::filter;
 use crate::Front;
 use crate::extract::QueryParams;
-use crate::hangup::Waiting;
+use crate::half_close::Waiting;
 use crate::problem::Problem;
 use crate::services::Pairs;
 use quorate_control::cluster::page;

@@ -5,7 +5,7 @@ use quorate_control::protocol::mirror::{
 };
 use quorate_control::protocol::{Reply, Request};
 use quorate_core::mirror::Mirror;
-use quorate_core::mirror::books::Reason;
+use quorate_core::mirror::accounting::Reason;
 
 use crate::Front;
 use quorate_control::exposition::Exposition;

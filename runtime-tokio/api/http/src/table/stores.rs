@@ -10,7 +10,7 @@ use crate::operation::Permission::{Owner, Read, ReadAll, Write};
 use crate::operation::{BYTES, EVENTS, Operation, delete, get, post, put};
 use crate::routing::erased;
 use crate::schemas::{list, object, of};
-use crate::{changes, keys, typed, versions};
+use crate::{changes, crdts, keys, versions};
 
 /// A secondary store.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -58,9 +58,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["list", "export"]),
     post("/v1/stores/main/counters/{*key}", "count", Write)
         .summary("Add to or set a counter, and return its new value")
-        .handler(|| erased(typed::count))
+        .handler(|| erased(crdts::count))
         .by_query("/v1/stores/main/counters", KEY)
-        .accepts(of::<typed::Count>)
+        .accepts(of::<crdts::Count>)
         .example(r#"{ "add": 1 }"#)
         .gives("text/plain")
         .returns(of::<ItemDoc>)
@@ -68,9 +68,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["counter"]),
     post("/v1/stores/main/sets/{*key}", "changeSet", Write)
         .summary("Add and remove members of a set atomically")
-        .handler(|| erased(typed::members))
+        .handler(|| erased(crdts::members))
         .by_query("/v1/stores/main/sets", KEY)
-        .accepts(of::<typed::Members>)
+        .accepts(of::<crdts::Members>)
         .example(r#"{ "add": ["a"], "remove": ["b"] }"#)
         .returns(of::<WrittenDoc>)
         .cli(&["set"]),
@@ -92,8 +92,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["history"]),
     post("/v1/stores/main/batch", "batch", Write)
         .summary("Change several keys atomically")
-        .handler(|| erased(typed::batch))
-        .accepts(of::<typed::Batch>)
+        .handler(|| erased(crdts::batch))
+        .accepts(of::<crdts::Batch>)
         .example(
             r#"{ "changes": [{ "put": { "key": "a", "value": "1" } },
                              { "delete": { "key": "b" } }] }"#,

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::cli::ask::{REPLY_GRACE, no_reply};
+use crate::cli::request::{REPLY_GRACE, no_reply};
 
 /// Timeout for a request whose result the caller needs.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use quorate_runtime_tokio::clock::Clock;
 use tokio::time::timeout;
 
 use super::calls::{BEST_EFFORT_TIMEOUT, Calls, holder, millis};
-use crate::cli::ask::REPLY_GRACE;
+use crate::cli::request::REPLY_GRACE;
 
 /// The clock against which this process measures its lease.
 static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);

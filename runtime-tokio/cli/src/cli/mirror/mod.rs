@@ -12,8 +12,8 @@ use clap::{Args, Subcommand};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 use quorate_units::parse_size;
 
-use super::ask::ask;
 use super::output::{Output, Show};
+use super::request::ask;
 use super::settings::flags::Serve;
 use super::settings::values::quota as parse_quota;
 use super::text::short;
@@ -233,7 +233,7 @@ impl Show for MirrorAnswer {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::mirror::books::{NEW_STORE_BYTES, Terms};
+    use quorate_core::mirror::accounting::{NEW_STORE_BYTES, Terms};
 
     use super::*;
 

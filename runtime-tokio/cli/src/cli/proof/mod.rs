@@ -10,9 +10,9 @@ use clap::Subcommand;
 use quorate_control::protocol::proof::{RootDoc, SignatureDoc};
 use quorate_control::protocol::{Failure, Request};
 
-use super::ask::ask;
 use super::input::blob;
 use super::output::{Output, Show};
+use super::request::ask;
 use super::text::utc;
 
 #[derive(Clone, Debug, Subcommand)]

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use quorate_control::long::pieces_of;
+use quorate_control::blob_stream::pieces_of;
 use quorate_control::protocol::{Blob, Failure, Reply, Request};
 use quorate_control::session::{Session, announce};
 use quorate_core::apps::program::artifact::key_prefix;

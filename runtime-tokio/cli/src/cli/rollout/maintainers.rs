@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::args::{KeyFile, MaintainersCommand};
 use super::keys::{key_file, read_key};
-use crate::cli::ask::ask;
 use crate::cli::destination::{self, Readers};
 use crate::cli::input::read;
 use crate::cli::output::Output;
+use crate::cli::request::ask;
 use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk};
 use quorate_control::protocol::{Failure, NameAsk, Reply, Request};
 use quorate_control::rollout::now_s;

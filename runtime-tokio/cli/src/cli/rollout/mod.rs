@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use quorate_core::quorum::Certificate;
 
-use super::ask::ask;
 use super::output::{Output, Show};
+use super::request::ask;
 use super::text::short;
 use args::{KeysCommand, MaintainersCommand, RelayArgs, Rollback, Sign, Verify};
 use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk};

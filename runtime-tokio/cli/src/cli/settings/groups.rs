@@ -6,7 +6,7 @@ use quorate_backup::Location;
 use quorate_control::backup_state::Schedule;
 use quorate_control::protocol::Failure;
 use quorate_core::content::scrub::Pace;
-use quorate_core::mirror::books::Terms;
+use quorate_core::mirror::accounting::Terms;
 use quorate_http::Certificate;
 use quorate_runtime_tokio::node::cluster::TimingBounds;
 

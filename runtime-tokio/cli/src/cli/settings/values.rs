@@ -7,7 +7,7 @@ use quorate_control::names;
 use quorate_control::protocol::Failure;
 use quorate_core::audit::MAX_RETENTION_DAYS;
 use quorate_core::content::scrub::MIN_STEP_BYTES;
-use quorate_core::mirror::books::NEW_STORE_BYTES;
+use quorate_core::mirror::accounting::NEW_STORE_BYTES;
 use quorate_core::mux::upload::LEAST_BYTES_PER_S;
 use quorate_core::providers::LIFE_RANGE_MS;
 use quorate_http::Origins;

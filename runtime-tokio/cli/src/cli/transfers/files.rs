@@ -13,11 +13,11 @@ use quorate_core::apps::record::State;
 use quorate_core::apps::values::Name;
 
 use crate::cli::app_requests::wrap_request;
-use crate::cli::ask::ask;
 use crate::cli::output::{Output, note};
 use crate::cli::progress::bar;
 use crate::cli::remote::link::Link;
 use crate::cli::remote::ssh::{Channel, forward};
+use crate::cli::request::ask;
 
 /// Prints a new directory in `$1` that belongs to the owner of `$2`.
 const HOLD_DIRECTORY: &str = r#"set -e; d=$(mktemp -d "$1/quorate-transfer.XXXXXX"); trap 'rm -rf "$d"' EXIT

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 
 use self::files::ask_with_files;
 use super::app_requests::wrap_request;
-use super::ask::ask;
 use super::remote::link;
+use super::request::ask;
 use crate::cli::output::{Output, note};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);

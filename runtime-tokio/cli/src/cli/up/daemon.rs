@@ -13,7 +13,7 @@ use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
 use quorate_control::backup_state::Backups;
 use quorate_control::failures::{data_dir_failure, store_failure};
-use quorate_control::hosted::{EtcdStats, Hosted, Provers};
+use quorate_control::handles::{EtcdStats, Hosted, Provers};
 use quorate_control::joining::{self, Joining};
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Container, REMOVE_RETRY_DELAY, RETRY_DELAY, forward_frames};
 use crate::backend::errors::ContainerError;
-use crate::backend::kept::Record;
+use crate::backend::retained::Record;
 use crate::backend::{
     BackendError, ExternalWorkload, container_gate, images, lease, stop_limit, wrapper,
 };

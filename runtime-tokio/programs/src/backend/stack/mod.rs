@@ -6,7 +6,7 @@
 //! runs `up` again.
 //!
 //! All containers are below one cgroup, by which their `processes` are killed if the engine hangs. They
-//! are [kept](super::kept) after a `stop`, but give up their `names` and `networks` meanwhile.
+//! are [kept](super::retained) after a `stop`, but give up their `names` and `networks` meanwhile.
 //!
 //! ```text
 //! DATA/apps/NAME/secrets/.plan           what `up` is to start, from the node
@@ -18,12 +18,12 @@
 pub mod commands;
 mod containers;
 mod events;
+mod mount_sources;
 mod names;
-pub mod needs;
 mod networks;
 mod output;
-mod places;
 mod processes;
+pub mod requirements;
 mod stop;
 pub mod survey;
 pub mod takeover;
@@ -52,7 +52,7 @@ use tokio::time::{sleep, timeout};
 use self::watch::Watcher;
 use super::engine::{Engine, EngineError};
 use super::images::{self, ImageError};
-use super::kept::Record;
+use super::retained::Record;
 use super::{BackendError, ExternalWorkload, REFUSED};
 use crate::private::SECRETS;
 
@@ -99,7 +99,7 @@ pub enum StackError {
     NotCopied(String),
     /// The machine does not meet a requirement.
     #[error(transparent)]
-    Unmet(#[from] needs::Unmet),
+    Unmet(#[from] requirements::Unmet),
     /// The project of this name runs without Quorate.
     #[error(
         "the project `{0}` runs under plain Compose on that machine: to move it in with its data, run \

@@ -11,8 +11,8 @@ use quorate_stack::{LEASE_DIRECTORY, Project, Rendered, Site, VERSION_LABEL};
 use tokio::time::{sleep, timeout};
 
 use super::containers::{Inspected, get};
+use super::mount_sources::Places;
 use super::output::note;
-use super::places::Places;
 use super::{LOCK_FILE, Plan, Result, Stack, StackError, failed, processes, write_secret};
 use crate::private::SECRETS;
 

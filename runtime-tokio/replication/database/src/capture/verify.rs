@@ -8,10 +8,10 @@ use std::io;
 use quorate_replication::tail::WalIndexState;
 
 use super::{Capture, RESTART_THRESHOLD_FRAMES};
+use crate::checksum::{VERIFY_BYTES, is_blank, lock_page};
 use crate::error::{Error, IoContext};
 use crate::index;
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
-use crate::sums::{VERIFY_BYTES, is_blank, lock_page};
 use crate::survey::Survey;
 
 /// The index at which [`Capture::verify_part`] continues with the WAL, after all pages.

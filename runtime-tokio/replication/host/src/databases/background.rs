@@ -9,7 +9,7 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::local::{ReplicaCommand, ReplicaMachine, ReplicaProgress};
 use quorate_core::replication::{Command, InSync, Registered};
 use quorate_platform::sys::Sender;
-use quorate_runtime_tokio::host::edge::Actions;
+use quorate_runtime_tokio::host::delegate::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use quorate_runtime_tokio::task;
 use tokio::sync::watch;

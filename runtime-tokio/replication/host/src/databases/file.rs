@@ -12,7 +12,7 @@ use quorate_core::replication::local::{
     AppliedMark, FileStatus, Host, Notice, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine,
 };
 use quorate_platform::sys::{Receiver, RecvTimeoutError};
-use quorate_runtime_tokio::host::edge::Actions;
+use quorate_runtime_tokio::host::delegate::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use tokio::sync::watch;
 use tracing::{info, warn};

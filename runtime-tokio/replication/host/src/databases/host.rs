@@ -12,7 +12,7 @@ use quorate_core::replication::local::{
 };
 use quorate_core::replication::{Event, Message, Record};
 use quorate_platform::sys::Sender;
-use quorate_runtime_tokio::host::edge::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Edge};
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;
 use tracing::info;

@@ -79,7 +79,7 @@ use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::storage::Probe;
 use quorate_runtime_tokio::host::handle::Handle;
-use quorate_runtime_tokio::net::rooms::Rooms;
+use quorate_runtime_tokio::net::shared_listener::Rooms;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::net::tls::Identity;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
@@ -206,7 +206,7 @@ impl DatabaseSpec {
 
     /// What a container has cached of the present data must not meet the restored one.
     fn discard_containers(&self, node_context: &NodeContext) {
-        quorate_programs::backend::kept::discard(&node_context.folder.join(self.app.as_str()));
+        quorate_programs::backend::retained::discard(&node_context.folder.join(self.app.as_str()));
     }
 
     /// Returns the registry key of the in-sync set.

@@ -16,8 +16,8 @@ use quorate_core::procedures::artifacts::unneeded;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::blobs::{Download, Upload};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Read, WriteOptions};
-use quorate_runtime_tokio::node::long::{Download, Upload};
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_secrets::{Sealed, Value};
 

@@ -1,7 +1,7 @@
 //! Releases of new versions, some of them broken, and what their trials promise.
 
 use quorate_core::apps::definition::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
-use quorate_core::apps::placement::pace::BETTER_PAUSE_MS;
+use quorate_core::apps::placement::rate_limit::BETTER_PAUSE_MS;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::record::update::Phase;
 use quorate_core::apps::update::{self, Trial};

@@ -32,7 +32,7 @@ use crate::backup::{app, half_restored, store};
 use crate::cluster::incomplete::first_item;
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::hosted::Hosted;
+use crate::handles::Hosted;
 use crate::names::{self, NAMES};
 use crate::protocol::Failure;
 use crate::protocol::backup::RestoreOptions;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::procedures::barrier::{self, FileSystem};
-use quorate_volume::pace::Pace;
+use quorate_volume::throttle::Pace;
 use quorate_volume_host::Live;
 use quorate_volume_host::helper::{Request, Synced, Task, limit_dirty_pages};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
