@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_runtime_tokio::node::cluster::{Cluster, Read, Seat, WriteOptions};
+use quorate_runtime_tokio::node::cluster::{Cluster, MemberRole, Read, WriteOptions};
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::{Node, Options, RunningNode};
 use tokio::runtime::Runtime;
@@ -52,7 +52,7 @@ async fn run(dir: &Path, runtimes: &[Runtime; 3]) {
     let clusters: Vec<_> = nodes.iter().map(|(node, _)| node.cluster()).collect();
     clusters[0].init().await.expect("failed to create the cluster");
     for (node, _) in &nodes[1..] {
-        clusters[0].add(node.id(), Seat::Voter).await.expect("failed to add the member");
+        clusters[0].add(node.id(), MemberRole::Voter).await.expect("failed to add the member");
     }
     println!("clients   op         ops/s     CPU µs/op   p50 ms   p99 ms");
     for clients in CLIENTS {

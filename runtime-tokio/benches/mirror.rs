@@ -103,7 +103,7 @@ async fn start_mirror(data: &Path, stores: usize) -> Party {
     let started_at = Instant::now();
     let mirror = start(data, Some(Terms::default())).await;
     let has_all = move |machine: &quorate_core::mirror::Mirror| {
-        machine.books().filter(|books| books.stores().count() == stores).map(drop)
+        machine.accounting().filter(|accounting| accounting.stores().count() == stores).map(drop)
     };
     let found = mirror.mirror.until(TIMEOUT, has_all).await.expect("the mirror has stopped");
     assert!(found.is_some(), "the mirror did not find its stores");
@@ -117,9 +117,9 @@ async fn start_mirror(data: &Path, stores: usize) -> Party {
 /// it removes.
 async fn collect(mirror: &Party) -> (Duration, usize) {
     let staying = |machine: &quorate_core::mirror::Mirror| {
-        let books = machine.books().expect("a mirror");
-        let low_bytes = books.staying_bytes() / PART * (PART - 1);
-        (low_bytes, books.plan(low_bytes).len())
+        let accounting = machine.accounting().expect("a mirror");
+        let low_bytes = accounting.staying_bytes() / PART * (PART - 1);
+        (low_bytes, accounting.plan(low_bytes).len())
     };
     let (low_bytes, evicted) = mirror.mirror.look(staying).await.expect("the mirror has stopped");
     let started_at = Instant::now();

@@ -17,7 +17,7 @@ use quorate_core::log::{Command, Event, Log, Members, Message, Payload, Record, 
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::disk::journal::Journal;
 use quorate_runtime_tokio::disk::storage::Storage;
-use quorate_runtime_tokio::host::delegate::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Delegate};
 use quorate_runtime_tokio::host::{self, Running, Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError};
@@ -70,7 +70,7 @@ struct Clients {
     me: Option<NodeId>,
 }
 
-impl Edge for Clients {
+impl Delegate for Clients {
     type Machine = Log;
 
     fn event(&mut self, event: Event, actions: &mut Actions<'_, Log>) {
@@ -137,7 +137,7 @@ async fn run(dir: &Path, runtimes: &[Runtime; 3]) {
         let dial = move |_: &mut Clients, actions: &mut Actions<'_, Log>| {
             others.into_iter().for_each(|(addr, id)| actions.dial(addr, Some(id)));
         };
-        host.handle().with_edge(dial).await.expect("runs");
+        host.handle().with_delegate(dial).await.expect("runs");
         host.handle().command(Command::Found(Members::of(ids.clone()))).await.expect("runs");
     }
     let leader = loop {
@@ -163,11 +163,11 @@ async fn measure(leader: &Running<Clients>, clients: usize) {
             let mut waits = Vec::new();
             while start.elapsed() < RUN {
                 let (started_at, (sender, receiver)) = (Instant::now(), oneshot::channel());
-                let propose = move |edge: &mut Clients, _: &mut Actions<'_, Log>| {
-                    edge.gathered.0.push(vec![0x5a; ENTRY_BYTES].into());
-                    edge.gathered.1.push(sender);
+                let propose = move |delegate: &mut Clients, _: &mut Actions<'_, Log>| {
+                    delegate.gathered.0.push(vec![0x5a; ENTRY_BYTES].into());
+                    delegate.gathered.1.push(sender);
                 };
-                handle.with_edge(propose).await.expect("runs");
+                handle.with_delegate(propose).await.expect("runs");
                 receiver.await.expect("the leader lost its leadership");
                 waits.push(started_at.elapsed().as_secs_f64() * 1e3);
             }
@@ -199,10 +199,10 @@ fn identity(n: u8) -> Identity {
 
 async fn start(dir: &Path, n: u8, leads: Arc<Mutex<Option<NodeId>>>) -> Running<Clients> {
     let identity = identity(n);
-    let edge = Clients { leads, me: Some(identity.id()), ..Clients::default() };
+    let delegate = Clients { leads, me: Some(identity.id()), ..Clients::default() };
     let setup = Setup {
         machine: Log::new(Timing::default(), 0),
-        edge,
+        delegate,
         net: TokioNet,
         rooms: Rooms::default(),
         codec: Postcard,

@@ -55,7 +55,7 @@ mod watcher;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_core::cluster::{self, Command, Event, Role, Seat};
+use quorate_core::cluster::{self, Command, Event, MemberRole, Role};
 use quorate_core::log::Timing;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
@@ -104,7 +104,7 @@ struct PendingClusterRequest {
 pub struct Coordination {
     nodes: usize,
     /// The initial members other than node 0, with their roles.
-    pub seats: Vec<(usize, Seat)>,
+    pub seats: Vec<(usize, MemberRole)>,
     /// Heartbeat and election timeouts of the consensus log.
     pub timing: Timing,
     /// Number of entries after which a snapshot is taken.
@@ -171,7 +171,7 @@ impl Coordination {
     /// Makes `node` a witness.
     #[must_use]
     pub fn with_witness(mut self, node: usize) -> Coordination {
-        self.seats[node - 1].1 = Seat::Witness;
+        self.seats[node - 1].1 = MemberRole::Witness;
         self
     }
 
@@ -180,7 +180,7 @@ impl Coordination {
     pub fn new(nodes: usize) -> Coordination {
         Coordination {
             nodes,
-            seats: (1..nodes).map(|node| (node, Seat::Voter)).collect(),
+            seats: (1..nodes).map(|node| (node, MemberRole::Voter)).collect(),
             timing: Timing { heartbeat_us: 30_000, election_us: 300_000 },
             compact_entries: 60,
             ops: 80,

@@ -389,8 +389,10 @@ impl System for Mirrors {
         let known: SortedSet<Hash> = cx
             .view()
             .machine(node)
-            .and_then(|party| party.mirror.books())
-            .map_or_else(SortedSet::new, |books| books.stores().map(|(store, _)| *store).collect());
+            .and_then(|party| party.mirror.accounting())
+            .map_or_else(SortedSet::new, |accounting| {
+                accounting.stores().map(|(store, _)| *store).collect()
+            });
         // A shelved store that is no longer in the accounts was about to be removed.
         self.disks.retain(|(at, store), copy| *at != node || !copy.aside || known.contains(store));
         let existing = self.disks.iter().filter(|((at, _), _)| *at == node);

@@ -34,7 +34,7 @@ use core::str::FromStr;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Name, Wrong, as_text};
+use crate::values::{Name, ValidationError, as_text};
 use crate::zone::ZoneId;
 
 pub use interest::Interest;
@@ -143,13 +143,13 @@ impl fmt::Display for Pattern {
 }
 
 impl FromStr for Subject {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Subject, Wrong> {
+    fn from_str(text: &str) -> Result<Subject, ValidationError> {
         if are_words(text) && !text.split('.').any(|word| matches!(word, "*" | ">")) {
             return Ok(Subject(text.into()));
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{}` is not a valid subject: use dot-separated words without spaces, as in \
              `orders.created`, and at most {MAX_SUBJECT_BYTES} bytes",
             text.escape_debug()
@@ -158,14 +158,14 @@ impl FromStr for Subject {
 }
 
 impl FromStr for Pattern {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Pattern, Wrong> {
+    fn from_str(text: &str) -> Result<Pattern, ValidationError> {
         let mut words = text.split('.').rev().skip(1);
         if are_words(text) && !words.any(|word| word == ">") {
             return Ok(Pattern(text.into()));
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{}` is not a valid subject pattern: use a subject such as `orders.created`, \
              `orders.*` to match any one word, or `orders.>` to match one or more words",
             text.escape_debug()
@@ -257,16 +257,16 @@ impl fmt::Display for EventCursor {
 }
 
 impl FromStr for EventCursor {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<EventCursor, Wrong> {
+    fn from_str(text: &str) -> Result<EventCursor, ValidationError> {
         let cursor = text.split_once('-').and_then(|(life, next)| {
             Some(EventCursor {
                 life: u64::from_str_radix(life, 16).ok()?,
                 next: next.parse().ok()?,
             })
         });
-        cursor.ok_or_else(|| Wrong("not a valid event ID".to_string()))
+        cursor.ok_or_else(|| ValidationError("not a valid event ID".to_string()))
     }
 }
 

@@ -22,7 +22,7 @@ use crate::definition::ingress::{Destination, HostName, Http, Tcp};
 use crate::definition::{Definition, MAX_LISTED};
 use crate::record::{AWAITING_TRAFFIC, FAILED_CHECK, Report, State, View};
 use crate::update::withheld_builds;
-use crate::values::{Name, Ready, Wrong};
+use crate::values::{Name, Ready, ValidationError};
 
 pub mod table;
 #[cfg(test)]
@@ -88,18 +88,18 @@ impl Definition {
         if self.stack.is_some() { BTreeSet::new() } else { self.program_ports() }
     }
 
-    pub(crate) fn check_ingress(&self) -> Result<(), Wrong> {
-        let wrong = |why: &str| Err(Wrong(why.to_string()));
+    pub(crate) fn check_ingress(&self) -> Result<(), ValidationError> {
+        let wrong = |why: &str| Err(ValidationError(why.to_string()));
         if self.program_ports().contains(&0) || self.tcp.iter().any(|it| it.listen == 0) {
             return wrong("the ports in `http` and `tcp` must be 1 to 65535");
         }
         if self.tcp.len() > MAX_LISTED {
-            return Err(Wrong(format!("`tcp` can have at most {MAX_LISTED} entries")));
+            return Err(ValidationError(format!("`tcp` can have at most {MAX_LISTED} entries")));
         }
         for (index, Tcp { listen, .. }) in self.tcp.iter().enumerate() {
             let mut taken = self.tcp[..index].iter().map(|it| it.listen).chain(self.host_ports());
             if taken.any(|port| port == *listen) {
-                return Err(Wrong(format!(
+                return Err(ValidationError(format!(
                     "`tcp`: port {listen} is used twice. The ingress and the program may share a \
                      machine, so `listen` must differ from every other port"
                 )));
@@ -107,7 +107,7 @@ impl Definition {
         }
         let Some(http) = &self.http else { return Ok(()) };
         if !(1..=MAX_LISTED).contains(&http.host.len()) {
-            return Err(Wrong(format!("`http.host` must have 1 to {MAX_LISTED} names")));
+            return Err(ValidationError(format!("`http.host` must have 1 to {MAX_LISTED} names")));
         }
         http.hold.check("http.hold", 0..=MAX_WAIT_MS)?;
         http.drain.check("http.drain", 0..=MAX_WAIT_MS)?;
@@ -126,28 +126,35 @@ impl Definition {
         }
     }
 
-    fn check_paths(&self, http: &Http) -> Result<(), Wrong> {
+    fn check_paths(&self, http: &Http) -> Result<(), ValidationError> {
         if http.path.len().max(http.routes.len()) > MAX_LISTED {
             let why =
                 format!("`http.path` and `http.routes` can have at most {MAX_LISTED} entries");
-            return Err(Wrong(why));
+            return Err(ValidationError(why));
         }
         if http.strip_path && http.path.is_empty() {
-            return Err(Wrong("`http.strip_path` needs a `path`, as in \"/blog\"".into()));
+            return Err(ValidationError(
+                "`http.strip_path` needs a `path`, as in \"/blog\"".into(),
+            ));
         }
         let mut seen = BTreeSet::new();
         if let Some(path) = http.paths().map(|it| it.path).find(|path| !seen.insert(path.clone())) {
-            return Err(Wrong(format!("`http`: the path {path} has two destinations: remove one")));
+            return Err(ValidationError(format!(
+                "`http`: the path {path} has two destinations: remove one"
+            )));
         }
         for service in http.routes.iter().filter_map(|it| it.service.as_deref()) {
             let why = "`http.routes`: only a Compose project has a `service`: remove it";
-            self.stack.as_ref().ok_or_else(|| Wrong(why.into()))?.service(Some(service))?;
+            self.stack
+                .as_ref()
+                .ok_or_else(|| ValidationError(why.into()))?
+                .service(Some(service))?;
         }
         Ok(())
     }
 }
 
-fn check_redirects(http: &Http) -> Result<(), Wrong> {
+fn check_redirects(http: &Http) -> Result<(), ValidationError> {
     let why = if http.redirect_from.len() > MAX_LISTED {
         format!("it can have at most {MAX_LISTED} names")
     } else if let Some(host) = http.redirect_from.iter().find(|it| http.host.contains(it)) {
@@ -157,7 +164,7 @@ fn check_redirects(http: &Http) -> Result<(), Wrong> {
     } else {
         return Ok(());
     };
-    Err(Wrong(format!("`http.redirect_from`: {why}")))
+    Err(ValidationError(format!("`http.redirect_from`: {why}")))
 }
 
 /// Returns the host names at which an application is served, each with its settings.
@@ -237,11 +244,11 @@ fn shared_address<'a>(
 
 /// Checks that no other application has one of the host names or ports of `definition`. A version
 /// that is on trial may be rolled back, so the names of its predecessor stay taken.
-pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), Wrong> {
+pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
     let mut taken = ingresses.flat_map(|it| [it.http, it.https]).flatten();
     if let Some(port) = taken.find(|port| definition.host_ports().contains(port)) {
-        return Err(Wrong(format!(
+        return Err(ValidationError(format!(
             "an ingress listens on port {port}: `port` is the one on which the program itself listens"
         )));
     }
@@ -249,7 +256,7 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
         let previous = crate::update::Trial::of(view, name).map(|trial| &trial.update.previous);
         for other in [&app.definition].into_iter().chain(previous) {
             if let Some((host, path)) = shared_address(definition, other) {
-                return Err(Wrong(format!(
+                return Err(ValidationError(format!(
                     "`{name}` already has the host name {host}{}: remove it there first, or give one \
                      of them another `http.path`",
                     path.as_str()
@@ -258,17 +265,17 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
             let is_taken = |tcp: &&Tcp| other.forwarded_port(Some(tcp.listen)).is_some();
             if let Some(tcp) = definition.tcp.iter().find(is_taken) {
                 let port = tcp.listen;
-                return Err(Wrong(format!(
+                return Err(ValidationError(format!(
                     "`{name}` already listens on port {port}: choose another"
                 )));
             }
             if let Some(port) = shared_port(definition, other) {
                 if definition.tcp.iter().chain(&other.tcp).any(|tcp| tcp.listen == port) {
-                    return Err(Wrong(format!(
+                    return Err(ValidationError(format!(
                         "`{name}` also uses port {port}, and every ingress listens on a `tcp` port: choose another"
                     )));
                 }
-                return Err(Wrong(format!(
+                return Err(ValidationError(format!(
                     "`{name}` also uses port {port}, and would get this application's requests on a \
                      node that runs both: choose another port, or set `place.apart_from`"
                 )));

@@ -29,7 +29,7 @@ use alloc::string::String;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Id, Name, Ready, Span, Wrong};
+use crate::values::{Id, Name, Ready, Span, ValidationError};
 use crate::zone::ZoneId;
 
 /// The prefix of all service instance keys in the registry.
@@ -195,25 +195,27 @@ impl Service {
     /// # Errors
     ///
     /// Returns the first problem found, with a suggested fix.
-    pub fn check(&self) -> Result<(), Wrong> {
+    pub fn check(&self) -> Result<(), ValidationError> {
         let words = self.tags.iter().chain(self.meta.keys()).chain(self.meta.values());
         let bytes: usize = words.map(String::len).sum();
         if self.tags.len() > MAX_WORDS || self.meta.len() > MAX_WORDS || bytes > MAX_WORDS_BYTES {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "a service can have at most {MAX_WORDS} `tags`, the same number of `meta` pairs, \
                  and {MAX_WORDS_BYTES} bytes of both in total"
             )));
         }
         if self.tags.contains("") || self.meta.contains_key("") {
-            return Err(Wrong("tags and `meta` keys must have at least one character".into()));
+            return Err(ValidationError(
+                "tags and `meta` keys must have at least one character".into(),
+            ));
         }
         if self.port == 0 {
-            return Err(Wrong(
+            return Err(ValidationError(
                 "`port` must be the port on which the program listens, from 1 to 65535".into(),
             ));
         }
         match self.address.as_deref().filter(|address| !is_host(address)) {
-            Some(address) => Err(Wrong(format!(
+            Some(address) => Err(ValidationError(format!(
                 "`{}` is not a valid `address`: use an IP address or a host name, without a port",
                 address.escape_debug()
             ))),
@@ -235,9 +237,9 @@ impl Registration {
     /// # Errors
     ///
     /// Returns the first problem found, with a suggested fix.
-    pub fn check(&self) -> Result<(), Wrong> {
+    pub fn check(&self) -> Result<(), ValidationError> {
         self.service().check()?;
-        let wrong = |why: &str| Err(Wrong(why.into()));
+        let wrong = |why: &str| Err(ValidationError(why.into()));
         match (&self.check, self.ttl) {
             (Some(_), Some(_)) => wrong(
                 "set either `check` (the node runs a health check) or `ttl` (the program renews \
@@ -251,11 +253,13 @@ impl Registration {
                 "the node cannot check the health of a service at another `address`: set `ttl` \
                  and renew the registration, or set a `check` on this machine",
             ),
-            (None, Some(ttl)) if !(TTL_MS.0..=TTL_MS.1).contains(&ttl.0) => Err(Wrong(format!(
-                "`ttl` must be between {} and {}, not {ttl}",
-                Span(TTL_MS.0),
-                Span(TTL_MS.1)
-            ))),
+            (None, Some(ttl)) if !(TTL_MS.0..=TTL_MS.1).contains(&ttl.0) => {
+                Err(ValidationError(format!(
+                    "`ttl` must be between {} and {}, not {ttl}",
+                    Span(TTL_MS.0),
+                    Span(TTL_MS.1)
+                )))
+            }
             _ => Ok(()),
         }
     }

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::values::secret_name::SecretName;
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 #[doc(hidden)]
 pub mod delivery;
@@ -159,7 +159,7 @@ impl Stack {
     /// # Errors
     ///
     /// Lists the services if there is no such service, or no obvious one.
-    pub fn service(&self, requested: Option<&str>) -> Result<&String, Wrong> {
+    pub fn service(&self, requested: Option<&str>) -> Result<&String, ValidationError> {
         let only = self.services.keys().next().filter(|_| self.services.len() == 1);
         let found = match requested {
             Some(name) => self.services.get_key_value(name).map(|(name, _)| name),
@@ -167,7 +167,7 @@ impl Stack {
         };
         found.ok_or_else(|| {
             let all = self.services.keys().map(String::as_str).collect::<Vec<_>>().join("`, `");
-            Wrong(match requested {
+            ValidationError(match requested {
                 Some(name) => {
                     format!("there is no service `{}`: choose one of `{all}`", name.escape_debug())
                 }

@@ -30,7 +30,7 @@ use crate::definition::Definition;
 use crate::definition::strategy::{Policy, Strategy};
 use crate::record::update::{Phase, Terms, Update};
 use crate::record::{AWAITING_TRAFFIC, App, Report, State, View};
-use crate::values::{Id, Mode, Name, Wrong};
+use crate::values::{Id, Mode, Name, ValidationError};
 
 #[cfg(test)]
 mod tests;
@@ -45,7 +45,7 @@ pub fn apply(
     (app, update): (&App, Option<&Update>),
     definition: &Definition,
     revision: u64,
-) -> Result<(App, Option<Update>), Wrong> {
+) -> Result<(App, Option<Update>), ValidationError> {
     let trial = update.filter(|update| update.phase == Phase::Trial);
     if *definition == app.definition {
         let acknowledge = |update: &Update| Update { failure: String::new(), ..update.clone() };
@@ -95,11 +95,11 @@ pub(crate) fn data_paths(of: &Definition) -> Vec<(&Name, &String)> {
     of.database.iter().map(|(name, it)| (name, &it.path)).chain(volumes).collect()
 }
 
-fn check_reversible(from: &Definition, to: &Definition) -> Result<(), Wrong> {
+fn check_reversible(from: &Definition, to: &Definition) -> Result<(), ValidationError> {
     if from.mode == to.mode && data_paths(from) == data_paths(to) && from.files == to.files {
         return Ok(());
     }
-    Err(Wrong(
+    Err(ValidationError(
         "a change of `mode`, `files`, the volumes or the database files cannot be rolled back automatically: apply it \
          without `update` first"
             .into(),

@@ -19,22 +19,22 @@ pub const MAX_LABEL_BYTES: usize = 128;
 
 /// A validation error: a message that describes the problem and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Wrong(pub String);
+pub struct ValidationError(pub String);
 
-impl fmt::Display for Wrong {
+impl fmt::Display for ValidationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl core::error::Error for Wrong {}
+impl core::error::Error for ValidationError {}
 
 /// Implements the string conversions by which these types are stored in files and in the registry.
 macro_rules! as_text {
     ($($word:ident)*) => {$(
         impl TryFrom<String> for $word {
-            type Error = Wrong;
-            fn try_from(text: String) -> Result<$word, Wrong> {
+            type Error = ValidationError;
+            fn try_from(text: String) -> Result<$word, ValidationError> {
                 text.parse()
             }
         }
@@ -70,16 +70,16 @@ impl fmt::Display for Name {
 }
 
 impl FromStr for Name {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Name, Wrong> {
+    fn from_str(text: &str) -> Result<Name, ValidationError> {
         let letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let all = text.bytes().all(|byte| letter(byte) || byte == b'-');
         let ends = [text.bytes().next(), text.bytes().next_back()];
         if all && ends.iter().all(|end| end.is_some_and(letter)) && text.len() <= MAX_NAME_BYTES {
             return Ok(Name(text.into()));
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{}` is not a valid name: use lowercase letters, digits and `-`, begin and end with \
              a letter or digit, and use at most {MAX_NAME_BYTES} bytes",
             text.escape_debug()
@@ -113,9 +113,9 @@ impl fmt::Display for Label {
 }
 
 impl FromStr for Label {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Label, Wrong> {
+    fn from_str(text: &str) -> Result<Label, ValidationError> {
         let letters = |part: &str| {
             let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
             !part.is_empty() && part.bytes().all(letter)
@@ -124,7 +124,7 @@ impl FromStr for Label {
         if letters(key) && letters(value) && text.len() <= MAX_LABEL_BYTES {
             return Ok(Label(text.into()));
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{}` is not a valid label: a label looks like `disk=ssd` or `old`, and uses letters, \
              digits, `-`, `_`, `.` and `/`",
             text.escape_debug()
@@ -145,10 +145,10 @@ impl fmt::Display for Span {
 }
 
 impl FromStr for Span {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Span, Wrong> {
-        parse_millis(text).map(Span).map_err(|error| Wrong(error.to_string()))
+    fn from_str(text: &str) -> Result<Span, ValidationError> {
+        parse_millis(text).map(Span).map_err(|error| ValidationError(error.to_string()))
     }
 }
 
@@ -176,16 +176,16 @@ impl fmt::Display for Mode {
 }
 
 impl FromStr for Mode {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Mode, Wrong> {
+    fn from_str(text: &str) -> Result<Mode, ValidationError> {
         match text {
             "singleton" => Ok(Mode::Singleton),
             "pool" => Ok(Mode::Pool),
             "ring" => Ok(Mode::Ring),
             other => {
                 let other = other.escape_debug();
-                Err(Wrong(format!(
+                Err(ValidationError(format!(
                     "`{other}` is not a valid mode: use `singleton`, `pool` or `ring`"
                 )))
             }
@@ -225,9 +225,9 @@ impl fmt::Display for Ready {
 }
 
 impl FromStr for Ready {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Ready, Wrong> {
+    fn from_str(text: &str) -> Result<Ready, ValidationError> {
         let tcp = |port: &str| port.parse().ok().filter(|port| *port > 0).map(Ready::Tcp);
         let ready = match text {
             "started" => Some(Ready::Started),
@@ -248,7 +248,10 @@ impl FromStr for Ready {
                 "use `started`, `notify`, `tcp:8080` or `http://127.0.0.1:8080/health`, on the \
                  program's own machine and without a login"
             };
-            Wrong(format!("`{}` is not a valid readiness check: {advice}", shown.escape_debug()))
+            ValidationError(format!(
+                "`{}` is not a valid readiness check: {advice}",
+                shown.escape_debug()
+            ))
         })
     }
 }
@@ -282,10 +285,11 @@ impl fmt::Display for Id {
 }
 
 impl FromStr for Id {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Id, Wrong> {
-        let invalid = || Wrong(format!("`{}` is not a valid node ID", text.escape_debug()));
+    fn from_str(text: &str) -> Result<Id, ValidationError> {
+        let invalid =
+            || ValidationError(format!("`{}` is not a valid node ID", text.escape_debug()));
         let bytes =
             data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map_err(|_| invalid())?;
         Ok(Id(NodeId(bytes.try_into().map_err(|_| invalid())?)))
@@ -298,13 +302,13 @@ impl Span {
         self,
         key: &str,
         range: core::ops::RangeInclusive<u64>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), ValidationError> {
         if range.contains(&self.0) {
             return Ok(());
         }
         let min = Span(*range.start());
         let max = Span(*range.end());
-        Err(Wrong(format!("`{key}` must be between {min} and {max}, not {self}")))
+        Err(ValidationError(format!("`{key}` must be between {min} and {max}, not {self}")))
     }
 }
 
@@ -312,7 +316,7 @@ impl Span {
 const MAX_COMMAND_BYTES: usize = 4 << 10;
 
 /// Checks the command and arguments of the setting `key`.
-pub(crate) fn check_command(key: &str, command: &[String]) -> Result<(), Wrong> {
+pub(crate) fn check_command(key: &str, command: &[String]) -> Result<(), ValidationError> {
     let why = match command.first().filter(|program| !program.is_empty()) {
         None => "must be a program and its arguments, as in [\"/opt/shop/ctl\", \"status\"]",
         Some(program) if program.contains('/') && !program.starts_with('/') => {
@@ -324,7 +328,7 @@ pub(crate) fn check_command(key: &str, command: &[String]) -> Result<(), Wrong> 
         }
         _ => return Ok(()),
     };
-    Err(Wrong(format!("`{key}` {why}")))
+    Err(ValidationError(format!("`{key}` {why}")))
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ use quorate_machine::Time;
 use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Id, Name, Wrong, as_text};
+use crate::values::{Id, Name, ValidationError, as_text};
 use promotion::Evidence;
 use witness::Witness;
 
@@ -94,13 +94,14 @@ impl fmt::Display for ZoneId {
 }
 
 impl FromStr for ZoneId {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<ZoneId, Wrong> {
+    fn from_str(text: &str) -> Result<ZoneId, ValidationError> {
         let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let number = u128::from_str_radix(text, 16).ok().filter(|_| digits);
-        let number = number
-            .ok_or_else(|| Wrong(format!("`{}` is not a valid cluster ID", text.escape_debug())))?;
+        let number = number.ok_or_else(|| {
+            ValidationError(format!("`{}` is not a valid cluster ID", text.escape_debug()))
+        })?;
         Ok(ZoneId(number.to_be_bytes()))
     }
 }

@@ -96,7 +96,7 @@ use leading::Leading;
 use log_effects::LogEffects;
 pub use message::{
     Answer, Body, ClientRequest, ClusterId, Command, Error, Event, FormerSeat, Forwarded, Halt,
-    Health, InitialState, Message, Reach, Read, Record, Request, Seal, Seat, State, WatchEnd,
+    Health, InitialState, MemberRole, Message, Reach, Read, Record, Request, Seal, State, WatchEnd,
     WatchUpdate,
 };
 pub use peers::ForeignPeer;

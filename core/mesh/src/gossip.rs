@@ -121,7 +121,7 @@ pub struct PeerStats {
 
 /// The gossip state of one store: its peers, pending IHAVEs and broadcast trees.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Spread {
+pub struct Gossip {
     peers: SortedMap<NodeId, GossipPeer>,
     trees: Trees,
     deferred: Deferred,
@@ -153,7 +153,7 @@ struct GossipPeer {
     graylisted_until: Time,
 }
 
-impl Spread {
+impl Gossip {
     /// Starts gossiping with a peer.
     pub fn open(&mut self, peer: NodeId) {
         self.close(&peer);

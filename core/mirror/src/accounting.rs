@@ -15,7 +15,7 @@
 //! [`MirrorClock`](super::clock).
 //!
 //! Every query is answered from an index that each change updates in logarithmic time, so
-//! operations stay cheap as the mirror grows. [`Books::check`] verifies all indexes against the
+//! operations stay cheap as the mirror grows. [`Accounting::check`] verifies all indexes against the
 //! underlying data.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -244,7 +244,7 @@ impl fmt::Display for Refusal {
 
 /// A mirror's accounting of stores, leases and quotas. See the [module](self).
 #[derive(Clone, Debug)]
-pub struct Books {
+pub struct Accounting {
     terms: Terms,
     stores: SortedMap<Hash, MirroredStore>,
     accounts: SortedMap<NodeId, Account>,
@@ -266,11 +266,11 @@ pub struct Books {
     pub(super) demand: Demand,
 }
 
-impl Books {
+impl Accounting {
     /// Returns the accounting state of an empty mirror.
     #[must_use]
-    pub fn new(terms: Terms) -> Books {
-        Books {
+    pub fn new(terms: Terms) -> Accounting {
+        Accounting {
             terms,
             stores: SortedMap::new(),
             accounts: SortedMap::new(),
@@ -590,7 +590,7 @@ impl Books {
     ///
     /// Panics if one does not match.
     pub fn check(&self) {
-        let mut rebuilt = Books::new(self.terms);
+        let mut rebuilt = Accounting::new(self.terms);
         rebuilt.trusted.clone_from(&self.trusted);
         for (owner, account) in &self.accounts {
             rebuilt.reserved_bytes += account.quota_bytes;
@@ -617,7 +617,9 @@ impl Books {
             (self.leaving.clone(), self.over_quota.clone()),
             "leaving"
         );
-        let sums = |books: &Books| (books.held_bytes, books.leaving_bytes, books.reserved_bytes);
+        let sums = |accounting: &Accounting| {
+            (accounting.held_bytes, accounting.leaving_bytes, accounting.reserved_bytes)
+        };
         assert_eq!(
             (rebuilt.held_bytes, rebuilt.leaving_bytes, rebuilt.reserved_bytes),
             sums(self),

@@ -18,7 +18,7 @@ use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
-use super::accounting::{Account, Books, MirroredStore, Reason};
+use super::accounting::{Account, Accounting, MirroredStore, Reason};
 
 /// One step of an eviction plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,7 +33,7 @@ pub struct Going {
     pub frees_bytes: u64,
 }
 
-impl Books {
+impl Accounting {
     /// Returns whether usage is above the high watermark, so that eviction should start.
     #[must_use]
     pub fn is_crowded(&self) -> bool {

@@ -76,7 +76,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 
-use accounting::{Books, Reason, Terms};
+use accounting::{Accounting, Reason, Terms};
 use client::Client;
 use clock::MirrorClock;
 use ledger::Ledger;
@@ -172,8 +172,8 @@ impl Mirror {
 
     /// Returns the accounting state, if this node is a mirror.
     #[must_use]
-    pub fn books(&self) -> Option<&Books> {
-        self.server.as_ref().map(Server::books)
+    pub fn accounting(&self) -> Option<&Accounting> {
+        self.server.as_ref().map(Server::accounting)
     }
 
     /// Returns the grounds on which a repeated request from `owner` would be admitted, if any.
@@ -187,7 +187,7 @@ impl Mirror {
     #[doc(hidden)]
     #[must_use]
     pub fn admitted_owners(&self, store: &Hash) -> Vec<NodeId> {
-        let mirrored = self.books().and_then(|books| books.get(store));
+        let mirrored = self.accounting().and_then(|accounting| accounting.get(store));
         let owners = mirrored.into_iter().flat_map(|it| it.owners()).map(|(owner, _)| owner);
         owners.filter(|owner| self.lets_in(owner).is_some()).collect()
     }

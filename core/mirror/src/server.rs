@@ -19,7 +19,7 @@ use quorate_store::hash::Hash;
 use quorate_store::store::Founding;
 
 use super::StepContext;
-use super::accounting::{Books, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
+use super::accounting::{Accounting, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
 use super::audit::{EntryPosition, PLACES, Proof};
 use super::clock::MirrorClock;
 use super::collection::Going;
@@ -81,7 +81,7 @@ struct PendingReceipt {
 /// The mirror's side of the mirror protocol.
 #[derive(Clone, Debug)]
 pub(super) struct Server {
-    books: Books,
+    accounting: Accounting,
     /// The members of the mirror's own mesh.
     members: BTreeSet<NodeId>,
     tokens: Tokens,
@@ -118,7 +118,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new(terms: Terms) -> Server {
         Server {
-            books: Books::new(terms),
+            accounting: Accounting::new(terms),
             members: BTreeSet::new(),
             tokens: Tokens::default(),
             shared: SortedMap::new(),
@@ -140,12 +140,12 @@ impl Server {
         }
     }
 
-    pub(super) fn books(&self) -> &Books {
-        &self.books
+    pub(super) fn accounting(&self) -> &Accounting {
+        &self.accounting
     }
 
     pub(super) fn demand(&mut self) -> &mut Demand {
-        &mut self.books.demand
+        &mut self.accounting.demand
     }
 
     pub(super) fn evictions(&self) -> impl Iterator<Item = &Eviction> {
@@ -160,24 +160,24 @@ impl Server {
     pub(super) fn apply(&mut self, body: &Body, at_ms: u64) {
         match body {
             Body::Store { founding, contacts } => {
-                self.books.hold(*founding, contacts.clone(), at_ms);
+                self.accounting.hold(*founding, contacts.clone(), at_ms);
             }
             Body::Lease { store, owner, lease, granted } => {
-                self.books.lease(*owner, *store, *lease, *granted);
+                self.accounting.lease(*owner, *store, *lease, *granted);
             }
-            Body::Leaving { store, leaving } => self.books.leave(store, Some(*leaving)),
-            Body::Spared(store) => self.books.leave(store, None),
+            Body::Leaving { store, leaving } => self.accounting.leave(store, Some(*leaving)),
+            Body::Spared(store) => self.accounting.leave(store, None),
             Body::Gone(store) => {
-                self.books.gone(store);
+                self.accounting.gone(store);
                 self.blobs.remove(store);
                 self.excluded.remove(store);
                 self.store_members.remove(store);
             }
-            Body::Demand { store, level } if self.books.get(store).is_some() => {
-                self.books.demand.set(*store, *level, at_ms);
+            Body::Demand { store, level } if self.accounting.get(store).is_some() => {
+                self.accounting.demand.set(*store, *level, at_ms);
             }
-            Body::Trusted { node, trust } => self.books.trust(*node, Some(*trust)),
-            Body::Distrusted(node) => self.books.trust(*node, None),
+            Body::Trusted { node, trust } => self.accounting.trust(*node, Some(*trust)),
+            Body::Distrusted(node) => self.accounting.trust(*node, None),
             Body::Evicted(eviction) => {
                 self.next_eviction = self.next_eviction.max(eviction.serial + 1);
                 self.evictions.insert(eviction.serial, *eviction);
@@ -199,21 +199,21 @@ impl Server {
 
     pub(super) fn start(&mut self, step: &mut StepContext<'_>) {
         self.next_clock_record = Some(step.cx.now.after_ms(CLOCK_EVERY_MS));
-        let stores: Vec<Hash> = self.books.stores().map(|(store, _)| *store).collect();
+        let stores: Vec<Hash> = self.accounting.stores().map(|(store, _)| *store).collect();
         for store in stores {
-            match self.books.get(&store).and_then(|mirrored| mirrored.leaving) {
+            match self.accounting.get(&store).and_then(|mirrored| mirrored.leaving) {
                 Some(_) => step.fx.emit(Event::Shelve(store)),
                 None => self.serve_store(step, &store, Vec::new()),
             }
         }
-        if self.books.demand.limit == 0 {
+        if self.accounting.demand.limit == 0 {
             self.forget_demand(step);
         }
     }
 
     /// Deletes the records of reads, which earlier versions cannot decode.
     fn forget_demand(&mut self, step: &mut StepContext<'_>) {
-        let stores: Vec<Hash> = self.books.demand.stores().collect();
+        let stores: Vec<Hash> = self.accounting.demand.stores().collect();
         for store in &stores {
             self.record(step, Body::Demand { store: *store, level: 0 });
         }
@@ -224,8 +224,8 @@ impl Server {
     }
 
     fn on_served(&mut self, step: &mut StepContext<'_>, store: Hash) {
-        if self.books.get(&store).is_some()
-            && let Some(level) = self.books.demand.after_read(&store)
+        if self.accounting.get(&store).is_some()
+            && let Some(level) = self.accounting.demand.after_read(&store)
         {
             self.record(step, Body::Demand { store, level });
         }
@@ -246,9 +246,9 @@ impl Server {
     /// Returns whether `peer` is a mesh member, is trusted, or has a lease.
     fn knows(&self, peer: &NodeId) -> bool {
         self.members.contains(peer)
-            || self.books.trusted().contains_key(peer)
+            || self.accounting.trusted().contains_key(peer)
             || self.shared.contains_key(peer)
-            || self.books.account(peer).is_some()
+            || self.accounting.account(peer).is_some()
     }
 
     pub(super) fn message(&mut self, step: &mut StepContext<'_>, from: NodeId, message: Message) {
@@ -324,19 +324,19 @@ impl Server {
         if self.own == Some(store) {
             return Err(Refusal::Member);
         }
-        self.books.may_lease(&owner, &store, granted)?;
+        self.accounting.may_lease(&owner, &store, granted)?;
         let fits = |contact: &Contact| contact.address.len() <= MAX_ADDRESS;
         let contacts = contacts.into_iter().filter(fits).take(MAX_TICKET_CONTACTS);
         let contacts: Vec<Contact> = contacts.collect();
-        if self.books.get(&store).is_none() {
+        if self.accounting.get(&store).is_none() {
             self.record(step, Body::Store { founding, contacts: contacts.clone() });
         }
-        if self.books.get(&store).is_some_and(|mirrored| mirrored.leaving.is_some()) {
+        if self.accounting.get(&store).is_some_and(|mirrored| mirrored.leaving.is_some()) {
             self.record(step, Body::Spared(store));
         }
-        let lease_ms = self.books.terms().lease_ms;
+        let lease_ms = self.accounting.terms().lease_ms;
         let until_ms = step.ms() + lease_ms;
-        let before = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
+        let before = self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
         let is_renewal = before.is_some_and(|lease| !lease.ended);
         // A successor does not know which priority the owner has chosen.
         let priority = before.filter(|_| owner != peer).map_or(priority, |lease| lease.priority);
@@ -346,9 +346,9 @@ impl Server {
         });
         // The quota is recorded with each lease, so that it survives changes to trust and to the
         // terms.
-        let allowance = self.books.allowance(&owner, granted);
+        let allowance = self.accounting.allowance(&owner, granted);
         let same =
-            same && self.books.account(&owner).is_some_and(|has| has.quota_bytes == allowance);
+            same && self.accounting.account(&owner).is_some_and(|has| has.quota_bytes == allowance);
         if !same {
             let lease = Lease { until_ms, priority, ended: false };
             self.record(step, Body::Lease { store, owner, lease, granted: Some(allowance) });
@@ -356,7 +356,7 @@ impl Server {
         }
         // All of an owner's leases are renewed alike, so a renewal says nothing about use.
         if !is_renewal {
-            self.books.touch(&store, step.ms());
+            self.accounting.touch(&store, step.ms());
         }
         self.serve_store(step, &store, contacts);
         step.notify(MirrorNotification::Leased { store, owner, lease_ms });
@@ -366,7 +366,7 @@ impl Server {
     /// Lowers the size limits of the other stores of `owner`, so that they leave part of its quota
     /// for `new`.
     fn share_quota(&mut self, step: &mut StepContext<'_>, owner: &NodeId, new: &Hash) {
-        let stores = self.books.account(owner).map(|account| &account.stores);
+        let stores = self.accounting.account(owner).map(|account| &account.stores);
         let few = stores.filter(|stores| stores.len() <= FEW_STORES::get()).into_iter().flatten();
         let others: Vec<Hash> = few.filter(|store| *store != new).copied().collect();
         others.into_iter().for_each(|store| self.update_limit(step, store));
@@ -375,10 +375,11 @@ impl Server {
     /// Persists the quota of `owner` again, because the record that contains it (its trust, or its
     /// lease on `ending`) is about to be replaced.
     fn persist_quota(&mut self, step: &mut StepContext<'_>, owner: NodeId, ending: Option<Hash>) {
-        let Some(account) = self.books.account(&owner) else { return };
+        let Some(account) = self.accounting.account(&owner) else { return };
         let store = account.stores.iter().copied().find(|store| Some(*store) != ending);
         let granted = Some(account.quota_bytes);
-        let lease = store.and_then(|store| self.books.get(&store)?.leases.get(&owner).copied());
+        let lease =
+            store.and_then(|store| self.accounting.get(&store)?.leases.get(&owner).copied());
         if let (Some(store), Some(lease)) = (store, lease) {
             self.record(step, Body::Lease { store, owner, lease, granted });
         }
@@ -391,7 +392,7 @@ impl Server {
         owner: &NodeId,
         token: Option<&Signed>,
     ) -> Result<Option<u64>, Refusal> {
-        let trusted = self.members.contains(owner) || self.books.trusted().contains_key(owner);
+        let trusted = self.members.contains(owner) || self.accounting.trusted().contains_key(owner);
         let by_token = token.map(|signed| granted_by(step, &self.tokens, owner, signed));
         match by_token.unwrap_or(Err(Refusal::NotTrusted)) {
             // A trusted owner is admitted even with an invalid or expired token.
@@ -407,7 +408,7 @@ impl Server {
         if self.members.contains(owner) {
             return Some(Entitled::Member);
         }
-        if self.books.trusted().contains_key(owner) || self.shared.contains_key(owner) {
+        if self.accounting.trusted().contains_key(owner) || self.shared.contains_key(owner) {
             return Some(Entitled::Trusted);
         }
         self.tokens.may_have(owner).then_some(Entitled::Token)
@@ -415,7 +416,7 @@ impl Server {
 
     /// Asks the host to replicate and serve a store, up to its size limit.
     fn serve_store(&mut self, step: &mut StepContext<'_>, store: &Hash, contacts: Vec<Contact>) {
-        let Some(mirrored) = self.books.get(store) else { return };
+        let Some(mirrored) = self.accounting.get(store) else { return };
         let contacts = if contacts.is_empty() { mirrored.contacts.clone() } else { contacts };
         let limit_bytes = self.log_limit(store);
         self.limits.insert(*store, limit_bytes);
@@ -429,7 +430,7 @@ impl Server {
             self.end_lease(step, *predecessor, store);
         }
 
-        let left = self.books.get(&store).filter(|mirrored| mirrored.leaving.is_none());
+        let left = self.accounting.get(&store).filter(|mirrored| mirrored.leaving.is_none());
         let mine = left.is_some_and(|mirrored| {
             mirrored.leases.contains_key(&owner) || !predecessors.is_empty()
         });
@@ -449,7 +450,7 @@ impl Server {
 
     /// Ends the lease of `owner` on `store`, if it is active.
     fn end_lease(&mut self, step: &mut StepContext<'_>, owner: NodeId, store: Hash) {
-        let lease = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
+        let lease = self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
         if let Some(lease) = lease.filter(|lease| !lease.ended) {
             let lease = Lease { ended: true, ..*lease };
             self.persist_quota(step, owner, Some(store));
@@ -460,7 +461,7 @@ impl Server {
 
     /// Marks an unleased store for removal after the grace period.
     fn mark_for_removal(&mut self, step: &mut StepContext<'_>, store: Hash, reason: Reason) {
-        let at_ms = step.ms() + self.books.terms().grace_ms;
+        let at_ms = step.ms() + self.accounting.terms().grace_ms;
         self.record(step, Body::Leaving { store, leaving: Leaving { at_ms, reason } });
         self.limits.remove(&store);
         step.fx.emit(Event::Shelve(store));
@@ -474,7 +475,7 @@ impl Server {
         store: Hash,
         positions: Vec<EntryPosition>,
     ) {
-        let leases = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&from));
+        let leases = self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&from));
         if leases.is_none_or(|lease| lease.ended) && !self.is_successor(&from, &store) {
             // The owner is unaware that its lease has ended, so a notice was lost. Resend it.
             return self.resend_notices(step, from);
@@ -497,13 +498,13 @@ impl Server {
         match command {
             Command::Found { founding, bytes } => {
                 let store = founding.store();
-                if self.books.get(&store).is_none() {
+                if self.accounting.get(&store).is_none() {
                     // The accounting records were lost or are older than the disk. Retain the store
                     // while there is space.
                     self.record(step, Body::Store { founding, contacts: Vec::new() });
                     self.serve_store(step, &store, Vec::new());
                 }
-                self.books.measure(&store, bytes + self.blob_bytes(&store));
+                self.accounting.measure(&store, bytes + self.blob_bytes(&store));
             }
             Command::Surveyed => {
                 self.surveyed = true;
@@ -513,9 +514,9 @@ impl Server {
                 self.on_blobs(step, store, bytes, is_request);
             }
             Command::Measured { store, bytes, active } => {
-                self.books.measure(&store, bytes + self.blob_bytes(&store));
+                self.accounting.measure(&store, bytes + self.blob_bytes(&store));
                 if active {
-                    self.books.touch(&store, step.ms());
+                    self.accounting.touch(&store, step.ms());
                 }
                 self.update_limit(step, store);
                 self.collect_if_needed(step);
@@ -526,12 +527,14 @@ impl Server {
             }
             Command::Entries { ticket, entries } => self.prove(step, ticket, entries),
             Command::Trust { node, trust: Some(trust) } => {
-                let trusted = self.books.trusted();
+                let trusted = self.accounting.trusted();
                 if trusted.len() < MAX_TRUSTED || trusted.contains_key(&node) {
                     self.record(step, Body::Trusted { node, trust });
                 }
             }
-            Command::Trust { node, trust: None } if self.books.trusted().contains_key(&node) => {
+            Command::Trust { node, trust: None }
+                if self.accounting.trusted().contains_key(&node) =>
+            {
                 // Persist the quota before revoking trust, so that a crash in between cannot lose
                 // it.
                 self.persist_quota(step, node, None);
@@ -549,7 +552,7 @@ impl Server {
             Command::Shared(others) => self.share(step, &others),
             Command::Collect { low_bytes } => self.collect(step, low_bytes),
             Command::Evict(store) => {
-                let Some(mirrored) = self.books.get(&store) else { return };
+                let Some(mirrored) = self.accounting.get(&store) else { return };
                 let (bytes, owners) = (mirrored.bytes, mirrored.owners().collect::<Vec<_>>());
                 let reason = Reason::Operator;
                 let ownerless = owners.is_empty().then_some(None);
@@ -557,7 +560,7 @@ impl Server {
                     self.record_eviction(step, Going { store, owner, reason, frees_bytes: bytes });
                     owner.into_iter().for_each(|owner| self.end_lease(step, owner, store));
                 }
-                if self.books.get(&store).is_some_and(|mirrored| mirrored.leaving.is_none()) {
+                if self.accounting.get(&store).is_some_and(|mirrored| mirrored.leaving.is_none()) {
                     self.mark_for_removal(step, store, reason);
                 }
             }
@@ -570,7 +573,7 @@ impl Server {
     /// because a data directory can contain only one node of each store.
     pub(super) fn own(&mut self, step: &mut StepContext<'_>, store: Hash) {
         self.own = Some(store);
-        if self.books.get(&store).is_some_and(|mirrored| mirrored.leaving.is_none()) {
+        if self.accounting.get(&store).is_some_and(|mirrored| mirrored.leaving.is_none()) {
             self.command(step, Command::Evict(store));
         }
     }
@@ -581,20 +584,21 @@ impl Server {
 
     /// Returns the size up to which a store's log may grow, in bytes.
     fn log_limit(&self, store: &Hash) -> u64 {
-        self.books.limit_bytes(store).saturating_sub(self.blob_bytes(store))
+        self.accounting.limit_bytes(store).saturating_sub(self.blob_bytes(store))
     }
 
     fn on_blobs(&mut self, step: &mut StepContext<'_>, store: Hash, bytes: u64, is_request: bool) {
-        let (Some(mirrored), before) = (self.books.get(&store), self.blob_bytes(&store)) else {
+        let (Some(mirrored), before) = (self.accounting.get(&store), self.blob_bytes(&store))
+        else {
             return;
         };
-        if is_request && bytes.saturating_sub(before) > self.books.blob_room(&store) {
+        if is_request && bytes.saturating_sub(before) > self.accounting.blob_room(&store) {
             return;
         }
-        self.books.measure(&store, mirrored.bytes - before + bytes);
+        self.accounting.measure(&store, mirrored.bytes - before + bytes);
         self.blobs.insert(store, bytes);
         // The owner's other stores now have less room.
-        let owners = self.books.get(&store).into_iter().flat_map(|mirrored| mirrored.owners());
+        let owners = self.accounting.get(&store).into_iter().flat_map(|mirrored| mirrored.owners());
         for (owner, _) in owners.collect::<Vec<_>>() {
             self.share_quota(step, &owner, &store);
         }
@@ -604,7 +608,7 @@ impl Server {
     /// Sends a store's size limit to the host if it has changed.
     fn update_limit(&mut self, step: &mut StepContext<'_>, store: Hash) {
         let limit_bytes = self.log_limit(&store);
-        let leaves = self.books.get(&store).is_none_or(|mirrored| mirrored.leaving.is_some());
+        let leaves = self.accounting.get(&store).is_none_or(|mirrored| mirrored.leaving.is_some());
         if !leaves && self.limits.insert(store, limit_bytes) != Some(limit_bytes) {
             step.fx.emit(Event::Limit { store, limit_bytes });
         }
@@ -619,7 +623,7 @@ impl Server {
     ) {
         let Some(pending) = self.receipts.remove(&ticket) else { return };
         let PendingReceipt { owner, holder, store, serial } = pending;
-        let Some(mirrored) = self.books.get(&store) else { return };
+        let Some(mirrored) = self.accounting.get(&store) else { return };
         let Some(lease) = mirrored.leases.get(&holder).filter(|lease| !lease.ended) else { return };
         tips.truncate(MAX_TIPS);
         let receipt = Receipt {
@@ -651,13 +655,14 @@ impl Server {
     pub(super) fn tick(&mut self, step: &mut StepContext<'_>) {
         let now = step.cx.now;
         while let Some((_, owner, store)) =
-            self.books.next_end().filter(|(until_ms, ..)| *until_ms <= step.ms())
+            self.accounting.next_end().filter(|(until_ms, ..)| *until_ms <= step.ms())
         {
             self.end_lease(step, owner, store);
         }
-        while let Some((_, store)) = self.books.next_gone().filter(|(at_ms, _)| *at_ms <= step.ms())
+        while let Some((_, store)) =
+            self.accounting.next_gone().filter(|(at_ms, _)| *at_ms <= step.ms())
         {
-            if let Some(mirrored) = self.books.get(&store)
+            if let Some(mirrored) = self.accounting.get(&store)
                 && let Some(leaving) = mirrored.leaving
             {
                 let (stores, bytes) = self.gone.entry(leaving.reason).or_default();
@@ -679,7 +684,7 @@ impl Server {
         }
         if self.next_clock_record.is_some_and(|at| at <= now) {
             self.next_clock_record = Some(now.after_ms(CLOCK_EVERY_MS));
-            if self.books.next_end().is_some() || self.books.next_gone().is_some() {
+            if self.accounting.next_end().is_some() || self.accounting.next_gone().is_some() {
                 self.record(step, Body::Clock);
             }
         }
@@ -687,14 +692,14 @@ impl Server {
     }
 
     pub(super) fn deadline(&self, clock: &MirrorClock) -> Option<Time> {
-        let end = self.books.next_end().map(|(at_ms, ..)| clock.when(at_ms));
-        let removal = self.books.next_gone().map(|(at_ms, _)| clock.when(at_ms));
+        let end = self.accounting.next_end().map(|(at_ms, ..)| clock.when(at_ms));
+        let removal = self.accounting.next_gone().map(|(at_ms, _)| clock.when(at_ms));
         let strangers = self.linked.values().flatten().min().copied();
         [end, removal, strangers, self.next_clock_record].into_iter().fold(None, earliest)
     }
 
     pub(super) fn check(&self) {
-        self.books.check();
+        self.accounting.check();
         assert!(
             self.evictions.len() <= MAX_EVICTIONS::get()
                 && self.receipts.len() <= MAX_PENDING::get()

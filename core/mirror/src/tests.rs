@@ -15,8 +15,8 @@ use quorate_store::identity::{Identity, verify};
 use quorate_store::store::Founding;
 
 use super::accounting::{
-    Books, Lease, Leaving, MAX_LEASES, MAX_OWNERS, MAX_STORES, NEW_STORE_BYTES, Reason, Refusal,
-    Terms, Trust,
+    Accounting, Lease, Leaving, MAX_LEASES, MAX_OWNERS, MAX_STORES, NEW_STORE_BYTES, Reason,
+    Refusal, Terms, Trust,
 };
 use super::audit::{ANSWER_MS, Verdict};
 use super::statement::{Notice, Receipt, Signed, Statement};
@@ -91,79 +91,85 @@ fn acts() -> impl Strategy<Value = Vec<Action>> {
 
 /// A model of the mirror's handling of each request, without persistence.
 struct Mirror {
-    books: Books,
+    accounting: Accounting,
     now_ms: u64,
 }
 
 impl Mirror {
     fn act(&mut self, act: Action) {
-        let Mirror { books, now_ms } = self;
+        let Mirror { accounting, now_ms } = self;
         match act {
             Action::Ask { owner: n, store, priority } => {
                 let (founding, owner) = (founding(store), owner(n));
                 let store = founding.store();
-                if books.may_lease(&owner, &store, None).is_ok() {
-                    books.hold(founding, Vec::new(), *now_ms);
-                    books.leave(&store, None);
+                if accounting.may_lease(&owner, &store, None).is_ok() {
+                    accounting.hold(founding, Vec::new(), *now_ms);
+                    accounting.leave(&store, None);
                     let until_ms = *now_ms + TERMS.lease_ms;
-                    books.lease(owner, store, Lease { until_ms, priority, ended: false }, None);
+                    accounting.lease(
+                        owner,
+                        store,
+                        Lease { until_ms, priority, ended: false },
+                        None,
+                    );
                 }
             }
             Action::End { owner: n, store } => self.end(owner(n), founding(store).store()),
             Action::Grow { store, units } => {
                 let store = founding(store).store();
-                let bytes = books.get(&store).map_or(0, |mirrored| mirrored.bytes + units * UNIT);
-                books.measure(&store, bytes.min(books.limit_bytes(&store)));
+                let bytes =
+                    accounting.get(&store).map_or(0, |mirrored| mirrored.bytes + units * UNIT);
+                accounting.measure(&store, bytes.min(accounting.limit_bytes(&store)));
             }
             Action::Overgrow { store, units } => {
                 let store = founding(store).store();
-                let room = TERMS.quota_bytes.saturating_sub(books.held_bytes());
-                let bytes = books.get(&store).map_or(0, |mirrored| mirrored.bytes);
-                books.measure(&store, bytes + room.min(units * UNIT));
+                let room = TERMS.quota_bytes.saturating_sub(accounting.held_bytes());
+                let bytes = accounting.get(&store).map_or(0, |mirrored| mirrored.bytes);
+                accounting.measure(&store, bytes + room.min(units * UNIT));
             }
-            Action::Use { store } => books.touch(&founding(store).store(), *now_ms),
+            Action::Use { store } => accounting.touch(&founding(store).store(), *now_ms),
             Action::Collect => self.collect(TERMS.low_bytes()),
             Action::Pass { ms } => {
                 *now_ms += ms;
                 while let Some((_, owner, store)) =
-                    self.books.next_end().filter(|(until_ms, ..)| *until_ms <= self.now_ms)
+                    self.accounting.next_end().filter(|(until_ms, ..)| *until_ms <= self.now_ms)
                 {
                     self.end(owner, store);
                 }
                 while let Some((_, store)) =
-                    self.books.next_gone().filter(|(at_ms, _)| *at_ms <= self.now_ms)
+                    self.accounting.next_gone().filter(|(at_ms, _)| *at_ms <= self.now_ms)
                 {
-                    self.books.gone(&store);
+                    self.accounting.gone(&store);
                 }
             }
             Action::Quota { owner: n, units } => {
-                books.trust(owner(n), Some(Trust { quota_bytes: Some(units * UNIT) }));
+                accounting.trust(owner(n), Some(Trust { quota_bytes: Some(units * UNIT) }));
             }
         }
     }
 
     fn end(&mut self, owner: NodeId, store: Hash) {
         let lease =
-            self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner)).copied();
+            self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&owner)).copied();
         if let Some(lease) = lease.filter(|lease| !lease.ended) {
-            self.books.lease(owner, store, Lease { ended: true, ..lease }, None);
+            self.accounting.lease(owner, store, Lease { ended: true, ..lease }, None);
         }
     }
 
     fn collect(&mut self, low_bytes: u64) {
-        for going in self.books.plan(low_bytes) {
+        for going in self.accounting.plan(low_bytes) {
             going.owner.into_iter().for_each(|owner| self.end(owner, going.store));
-            if !self.books.get(&going.store).unwrap().is_leased() {
+            if !self.accounting.get(&going.store).unwrap().is_leased() {
                 let at_ms = self.now_ms + TERMS.grace_ms;
                 let leaving = Leaving { at_ms, reason: going.reason };
-                self.books.leave(&going.store, Some(leaving));
+                self.accounting.leave(&going.store, Some(leaving));
             }
         }
     }
 
     /// Returns the active leases, as (owner, store) pairs.
     fn leased(&self) -> SortedSet<(NodeId, Hash)> {
-        let stores = self.books.accounts().flat_map(|(owner, account)| {
+        let stores = self.accounting.accounts().flat_map(|(owner, account)| {
             account.stores.iter().map(|store| (*owner, *store)).collect::<Vec<_>>()
         });
         stores.collect()
@@ -175,23 +181,23 @@ proptest! {
 
     #[test]
     fn only_what_is_unleased_or_over_its_owners_quota_goes(acts in acts()) {
-        let mut mirror = Mirror { books: Books::new(TERMS), now_ms: 0 };
+        let mut mirror = Mirror { accounting: Accounting::new(TERMS), now_ms: 0 };
         for act in acts {
             let before = mirror.leased();
-            let over: BTreeMap<NodeId, u64> = mirror.books.over_quota.iter().map(|owner| {
-                let account = mirror.books.account(owner).unwrap();
+            let over: BTreeMap<NodeId, u64> = mirror.accounting.over_quota.iter().map(|owner| {
+                let account = mirror.accounting.account(owner).unwrap();
                 (*owner, account.quota_bytes)
             }).collect();
             mirror.act(act);
-            mirror.books.check();
+            mirror.accounting.check();
             if let Action::Collect = act {
                 let after = mirror.leased();
                 let gone: Vec<_> = before.difference(&after).copied().collect();
-                let bytes = |store: &Hash| mirror.books.get(store).map_or(0, |held| held.bytes);
+                let bytes = |store: &Hash| mirror.accounting.get(store).map_or(0, |held| held.bytes);
                 for (owner, _) in &gone {
                     prop_assert!(over.contains_key(owner), "{owner:?} lost a store while within its quota");
                     // Before its last eviction the owner must still have been over quota.
-                    let left = mirror.books.account(owner).map_or(0, |has| has.charged_bytes);
+                    let left = mirror.accounting.account(owner).map_or(0, |has| has.charged_bytes);
                     let went = gone.iter().filter(|(of, _)| of == owner);
                     let most = went.map(|(_, store)| bytes(store)).max();
                     prop_assert!(left + most.unwrap_or(0) > over[owner]);
@@ -204,15 +210,15 @@ proptest! {
     /// what other owners do.
     #[test]
     fn nobody_starves(acts in acts()) {
-        let mut mirror = Mirror { books: Books::new(TERMS), now_ms: 0 };
+        let mut mirror = Mirror { accounting: Accounting::new(TERMS), now_ms: 0 };
         for act in acts.into_iter().filter(|act| !matches!(act, Action::Quota { .. })) {
             mirror.act(act);
-            let mut after = Mirror { books: mirror.books.clone(), now_ms: mirror.now_ms };
+            let mut after = Mirror { accounting: mirror.accounting.clone(), now_ms: mirror.now_ms };
             after.collect(0);
-            let stores = after.books.stores().map(|(_, held)| held);
+            let stores = after.accounting.stores().map(|(_, held)| held);
             let there = stores.filter(|held| held.measured && held.leaving.is_none());
             let staying: u64 = there.map(|held| held.bytes).sum();
-            for (owner, account) in after.books.accounts() {
+            for (owner, account) in after.accounting.accounts() {
                 let rest = account.quota_bytes - account.measured_bytes;
                 prop_assert!(TERMS.quota_bytes - staying >= rest, "{owner:?} cannot use the remaining {rest} bytes of its quota");
             }
@@ -222,24 +228,24 @@ proptest! {
 
 #[test]
 fn a_new_owner_is_refused_when_all_space_is_reserved() {
-    let mut mirror = Mirror { books: Books::new(TERMS), now_ms: 0 };
+    let mut mirror = Mirror { accounting: Accounting::new(TERMS), now_ms: 0 };
     for n in 0..6 {
         mirror.act(Action::Ask { owner: n, store: n, priority: 255 });
     }
-    let has = |n: u8| mirror.books.account(&owner(n)).is_some();
+    let has = |n: u8| mirror.accounting.account(&owner(n)).is_some();
     assert_eq!([0, 1, 2, 3, 4, 5].map(has), [true, true, true, false, false, false]);
     // An existing store needs no space, but a new owner of it still needs a quota.
     let store = founding(0).store();
-    assert_eq!(mirror.books.may_lease(&owner(5), &store, None), Err(Refusal::Full));
-    assert_eq!(mirror.books.may_lease(&owner(1), &store, None), Ok(()));
+    assert_eq!(mirror.accounting.may_lease(&owner(5), &store, None), Err(Refusal::Full));
+    assert_eq!(mirror.accounting.may_lease(&owner(1), &store, None), Ok(()));
     let small = Some(5 * UNIT);
-    assert_eq!(mirror.books.may_lease(&owner(5), &store, small), Ok(()), "a small quota fits");
-    assert_eq!(mirror.books.may_lease(&owner(5), &store, Some(0)), Err(Refusal::OverQuota));
+    assert_eq!(mirror.accounting.may_lease(&owner(5), &store, small), Ok(()), "a small quota fits");
+    assert_eq!(mirror.accounting.may_lease(&owner(5), &store, Some(0)), Err(Refusal::OverQuota));
 }
 
 #[test]
 fn unleased_stores_are_evicted_first_then_by_priority_and_age() {
-    let mut mirror = Mirror { books: Books::new(TERMS), now_ms: 0 };
+    let mut mirror = Mirror { accounting: Accounting::new(TERMS), now_ms: 0 };
     for (store, priority) in [(0, 2), (1, 0), (2, 1), (3, 0)] {
         mirror.act(Action::Ask { owner: 0, store, priority });
         mirror.act(Action::Grow { store, units: 3 });
@@ -249,7 +255,7 @@ fn unleased_stores_are_evicted_first_then_by_priority_and_age() {
     mirror.act(Action::Quota { owner: 0, units: 9 });
     mirror.now_ms = 3_600_000;
     mirror.act(Action::Use { store: 1 });
-    let plan = mirror.books.plan(0);
+    let plan = mirror.accounting.plan(0);
     let order: Vec<_> = plan.iter().map(|going| (going.store, going.reason)).collect();
     let store = |n| founding(n).store();
     let over = Reason::OverQuota;
@@ -258,24 +264,28 @@ fn unleased_stores_are_evicted_first_then_by_priority_and_age() {
 
 #[test]
 fn exceeding_a_size_limit_does_not_raise_it() {
-    let mut mirror = Mirror { books: Books::new(TERMS), now_ms: 0 };
+    let mut mirror = Mirror { accounting: Accounting::new(TERMS), now_ms: 0 };
     mirror.act(Action::Ask { owner: 0, store: 0, priority: 0 });
     mirror.act(Action::Ask { owner: 0, store: 1, priority: 0 });
     let (store, other) = (founding(0).store(), founding(1).store());
-    mirror.books.measure(&other, 3 * UNIT);
+    mirror.accounting.measure(&other, 3 * UNIT);
     for bytes in [17, 18, 25, 60] {
-        mirror.books.measure(&store, bytes * UNIT);
-        assert_eq!(mirror.books.limit_bytes(&store), 17 * UNIT, "the owner's quota is 20 units");
+        mirror.accounting.measure(&store, bytes * UNIT);
+        assert_eq!(
+            mirror.accounting.limit_bytes(&store),
+            17 * UNIT,
+            "the owner's quota is 20 units"
+        );
     }
-    mirror.books.measure(&store, 16 * UNIT);
-    assert_eq!(mirror.books.limit_bytes(&store), 17 * UNIT);
+    mirror.accounting.measure(&store, 16 * UNIT);
+    assert_eq!(mirror.accounting.limit_bytes(&store), 17 * UNIT);
 }
 
 /// Checks each count limit with the last value that fits and with one more.
 #[test]
 fn one_more_than_a_limit_is_refused() {
     let (quota_bytes, owner_quota_bytes) = (1 << 60, 1 << 50);
-    let mut books = Books::new(Terms { quota_bytes, owner_quota_bytes, ..TERMS });
+    let mut accounting = Accounting::new(Terms { quota_bytes, owner_quota_bytes, ..TERMS });
     let lease = Lease { until_ms: 1, priority: 0, ended: false };
     let numbered = |n: usize| {
         let mut id = [0; 32];
@@ -283,27 +293,31 @@ fn one_more_than_a_limit_is_refused() {
         let nonce = id[..16].try_into().unwrap();
         (NodeId(id), Founding { founder: owner(1), nonce })
     };
-    let acquire = |books: &mut Books, owner: NodeId, founding: Founding| -> Result<(), Refusal> {
-        let store = founding.store();
-        books.may_lease(&owner, &store, None)?;
-        books.hold(founding, Vec::new(), 0);
-        books.lease(owner, store, lease, None);
-        Ok(())
-    };
+    let acquire =
+        |accounting: &mut Accounting, owner: NodeId, founding: Founding| -> Result<(), Refusal> {
+            let store = founding.store();
+            accounting.may_lease(&owner, &store, None)?;
+            accounting.hold(founding, Vec::new(), 0);
+            accounting.lease(owner, store, lease, None);
+            Ok(())
+        };
     for n in 0..MAX_OWNERS {
-        assert_eq!(acquire(&mut books, numbered(n).0, founding(0)), Ok(()), "owner {n}");
+        assert_eq!(acquire(&mut accounting, numbered(n).0, founding(0)), Ok(()), "owner {n}");
     }
-    assert_eq!(acquire(&mut books, numbered(MAX_OWNERS).0, founding(0)), Err(Refusal::TooMany));
-    for n in 1..MAX_LEASES {
-        assert_eq!(acquire(&mut books, numbered(0).0, numbered(n).1), Ok(()), "store {n}");
-    }
-    assert_eq!(acquire(&mut books, numbered(0).0, numbered(0).1), Err(Refusal::TooMany));
-    for n in MAX_LEASES..MAX_STORES {
-        books.hold(numbered(n).1, Vec::new(), 0);
-    }
-    assert_eq!(acquire(&mut books, numbered(1).0, numbered(0).1), Err(Refusal::TooMany));
     assert_eq!(
-        acquire(&mut books, numbered(1).0, numbered(1).1),
+        acquire(&mut accounting, numbered(MAX_OWNERS).0, founding(0)),
+        Err(Refusal::TooMany)
+    );
+    for n in 1..MAX_LEASES {
+        assert_eq!(acquire(&mut accounting, numbered(0).0, numbered(n).1), Ok(()), "store {n}");
+    }
+    assert_eq!(acquire(&mut accounting, numbered(0).0, numbered(0).1), Err(Refusal::TooMany));
+    for n in MAX_LEASES..MAX_STORES {
+        accounting.hold(numbered(n).1, Vec::new(), 0);
+    }
+    assert_eq!(acquire(&mut accounting, numbered(1).0, numbered(0).1), Err(Refusal::TooMany));
+    assert_eq!(
+        acquire(&mut accounting, numbered(1).0, numbered(1).1),
         Ok(()),
         "the store is already on the mirror"
     );
@@ -337,7 +351,7 @@ fn a_quota_survives_revoked_trust_and_a_restart() {
     step(&mut mirror, Input::Command(Command::Trust { node: owner(1), trust: None }));
     let again = restarted(config.clone(), written);
     for mirror in [mirror, again] {
-        let account = mirror.books().unwrap().account(&owner(1)).unwrap();
+        let account = mirror.accounting().unwrap().account(&owner(1)).unwrap();
         assert_eq!(account.quota_bytes, 30 * UNIT);
     }
 }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::sorted::SortedSet;
 use quorate_machine::{Input, NodeId, Time, WallTime};
-use quorate_mesh::gossip::{News, Spread};
+use quorate_mesh::gossip::{Gossip, News};
 use quorate_mesh::transfer::{self, PAGE_ENTRIES, Range, Transfer};
 use quorate_mesh::{gap, sync};
 use quorate_store::dag::SlotName;
@@ -27,7 +27,7 @@ use super::{
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Exchange {
     pub(super) transfer: Transfer,
-    pub(super) spread: Spread,
+    pub(super) spread: Gossip,
     /// When to retry the parked entries, whose timestamps are in the future.
     pub(super) unpark_at: Option<Time>,
     /// Number of rejected entries, by reason.

@@ -11,7 +11,7 @@ use quorate_apps::record::stop;
 use quorate_apps::record::update::Update;
 use quorate_apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_apps::ring::Partition;
-use quorate_apps::ring::registry::{Owner, RingKey, Seat};
+use quorate_apps::ring::registry::{Owner, RingKey, RingMember};
 use quorate_apps::values::Name;
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::{self, Read, Request};
@@ -315,7 +315,7 @@ impl<C: Connection> Registry<C> {
         &self,
         name: &Name,
         partition: Partition,
-    ) -> Result<(Option<(Owner, u64)>, Seat), ClusterError> {
+    ) -> Result<(Option<(Owner, u64)>, RingMember), ClusterError> {
         let get = async |slot| {
             let key = Key::Ring(name.clone(), slot).text();
             Ok::<_, ClusterError>(self.cluster.get_key(&key, Read::Linearizable).await?.1)
@@ -323,7 +323,9 @@ impl<C: Connection> Registry<C> {
         let item = get(RingKey::Owner(partition)).await?;
         let read =
             |item: Item| Some((serde_json::from_slice(&item.value).ok()?, item.mod_revision));
-        let Some((owner, token)) = item.and_then(read) else { return Ok((None, Seat::default())) };
+        let Some((owner, token)) = item.and_then(read) else {
+            return Ok((None, RingMember::default()));
+        };
         let owner: Owner = owner;
         let seat = get(RingKey::Seat(owner.node.0)).await?;
         let location = get(RingKey::Data(partition)).await?;
@@ -331,7 +333,7 @@ impl<C: Connection> Registry<C> {
             location.and_then(|item| serde_json::from_slice::<Location>(&item.value).ok());
         // The program does not have the partition until its directory has arrived.
         if location.is_some_and(|it| it.node != owner.node) {
-            return Ok((None, Seat::default()));
+            return Ok((None, RingMember::default()));
         }
         let seat = seat.and_then(|item| serde_json::from_slice(&item.value).ok());
         Ok((Some((owner, token)), seat.unwrap_or_default()))

@@ -320,7 +320,7 @@ fn two_voters_who_know_each_other_by_their_cluster_alone() {
     net.link(A, C);
     net.run_ms(100);
     let node = net.words.names[C];
-    net.ask(A, Request::Add { node, seat: quorate_core::cluster::Seat::Voter });
+    net.ask(A, Request::Add { node, seat: quorate_core::cluster::MemberRole::Voter });
     net.run_ms(2_000);
     net.say("A dies. B and C meet for the first time.");
     net.stop(A);
@@ -356,7 +356,7 @@ fn an_old_copy_stands_aside() {
     net.ask(A, Request::Remove { node });
     net.run_ms(1_000);
     assert_eq!(net.node(C).cluster().stands_aside(), Some(SuspensionState::Removed));
-    net.ask(A, Request::Add { node, seat: quorate_core::cluster::Seat::Voter });
+    net.ask(A, Request::Add { node, seat: quorate_core::cluster::MemberRole::Voter });
     net.run_ms(1_000);
     assert_eq!(net.node(C).cluster().stands_aside(), None);
     insta::assert_snapshot!(net.transcript());
@@ -380,7 +380,7 @@ fn members_change() {
     let node = net.words.names[B];
     net.ask(A, Request::Remove { node });
     net.run_ms(1_000);
-    net.ask(A, Request::Add { node, seat: quorate_core::cluster::Seat::Voter });
+    net.ask(A, Request::Add { node, seat: quorate_core::cluster::MemberRole::Voter });
     net.run_ms(1_000);
     insta::assert_snapshot!(net.transcript());
 }

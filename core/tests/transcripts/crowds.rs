@@ -98,7 +98,7 @@ fn voters_are_always_dialled() {
     let mut stage = large_mesh(4, 4);
     stage.ask(A, Command::Cluster(cluster::Command::Init { ticket: 1 }));
     stage.run_ms(1_000);
-    let request = cluster::Request::Add { node: stage.id(B), seat: cluster::Seat::Voter };
+    let request = cluster::Request::Add { node: stage.id(B), seat: cluster::MemberRole::Voter };
     let client_request = cluster::ClientRequest { ticket: 1, timeout_ms: 5_000, request };
     stage.ask(A, Command::Cluster(cluster::Command::Ask(vec![client_request])));
     stage.run_ms(2_000);
@@ -125,7 +125,7 @@ fn the_leader_dials_a_newcomer_that_is_no_neighbour() {
     stage.count(&["cluster", "journal"]);
     stage.show(&["Dial"]);
     stage.say("A leads, and is asked to add D. It refuses, but dials D for the next attempt.");
-    let request = cluster::Request::Add { node: stage.id(D), seat: cluster::Seat::Learner };
+    let request = cluster::Request::Add { node: stage.id(D), seat: cluster::MemberRole::Learner };
     let client_request = cluster::ClientRequest { ticket: 2, timeout_ms: 5_000, request };
     stage.ask(A, Command::Cluster(cluster::Command::Ask(vec![client_request])));
     stage.run_ms(100);
@@ -148,7 +148,7 @@ fn a_newcomer_whose_address_the_leader_lacks_is_asked_to_dial() {
     assert!(stage.machine(A).contacts().all(|contact| contact.node != id));
     stage.show(&["Dial"]);
     stage.say("E joined through B. A leads, and is asked to add it. The request to dial reaches E through B.");
-    let request = cluster::Request::Add { node: id, seat: cluster::Seat::Learner };
+    let request = cluster::Request::Add { node: id, seat: cluster::MemberRole::Learner };
     let client_request = cluster::ClientRequest { ticket: 2, timeout_ms: 5_000, request };
     stage.ask(A, Command::Cluster(cluster::Command::Ask(vec![client_request])));
     stage.run_ms(100);

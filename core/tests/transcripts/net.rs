@@ -221,7 +221,7 @@ impl Net {
         net.run_ms(1_000);
         for n in 1..count {
             let node = net.words.names[n];
-            net.ask(0, cluster::Request::Add { node, seat: cluster::Seat::Voter });
+            net.ask(0, cluster::Request::Add { node, seat: cluster::MemberRole::Voter });
             net.run_ms(2_000);
         }
         net.lines.clear();

@@ -2,7 +2,7 @@
 //! with flow control.
 
 use bytes::Bytes;
-use quorate_core::gossip::{MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Spread};
+use quorate_core::gossip::{Gossip, MAX_NEWS, MAX_NEWS_BYTES, News, Plan};
 use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::{NodeId, Time, WallTime};
 use quorate_core::store::{Change, Founding, Store};
@@ -15,7 +15,7 @@ const PEER: NodeId = NodeId([9; 32]);
 #[test]
 fn small_batches_are_pushed_and_large_ones_are_left_to_sync() {
     let [a, b, c] = [1, 2, 3].map(|n| NodeId([n; 32]));
-    let mut spread = Spread::default();
+    let mut spread = Gossip::default();
     [a, b, c].into_iter().for_each(|peer| spread.open(peer));
     spread.close(&c);
     let entries = |count: usize, bytes: usize| vec![Bytes::from(vec![0; bytes]); count];

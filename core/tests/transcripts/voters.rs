@@ -2,7 +2,8 @@
 //! watches.
 
 use quorate_core::cluster::{
-    Body, ClientRequest, Cluster, Command, Config, Event, Message, Read, Record, Request, Seat,
+    Body, ClientRequest, Cluster, Command, Config, Event, MemberRole, Message, Read, Record,
+    Request,
 };
 use quorate_core::identity::Identity;
 use quorate_core::log;
@@ -82,7 +83,7 @@ fn get(stage: &mut Stage<Voters>, n: usize, read: Read) {
     ask(stage, n, Request::Query { query: Query::Get { key: "colour".into() }, read }, 100);
 }
 
-fn add(stage: &mut Stage<Voters>, n: usize, seat: Seat) {
+fn add(stage: &mut Stage<Voters>, n: usize, seat: MemberRole) {
     ask(stage, A, Request::Add { node: stage.id(n), seat }, 1_000);
 }
 
@@ -94,7 +95,7 @@ fn cluster(config: Config, voters: usize, nodes: usize) -> Stage<Voters> {
     stage.link_all();
     stage.ask(A, Command::Init { ticket: 1 });
     stage.run_ms(1_000);
-    (1..voters).for_each(|n| add(&mut stage, n, Seat::Voter));
+    (1..voters).for_each(|n| add(&mut stage, n, MemberRole::Voter));
     stage
 }
 
@@ -173,16 +174,16 @@ fn a_learner_and_a_witness() {
     put(&mut stage, A, "green", None);
     stage.count(&["entries"]);
     stage.say("C is added as a witness: it votes, and is sent no data.");
-    add(&mut stage, C, Seat::Witness);
+    add(&mut stage, C, MemberRole::Witness);
     get(&mut stage, C, Read::Local);
     stage.ask(C, Command::Watch { watch: 1, target: Target::Key("colour".into()), from: None });
     stage.say("D is added as a learner: it stores the data, but does not vote.");
-    add(&mut stage, D, Seat::Learner);
+    add(&mut stage, D, MemberRole::Learner);
     get(&mut stage, D, Read::Local);
     stage.say("Neither can become the leader, or change its role by being added again.");
     ask(&mut stage, A, Request::HandOver { to: Some(c) }, 100);
     ask(&mut stage, A, Request::HandOver { to: Some(d) }, 100);
-    add(&mut stage, C, Seat::Voter);
+    add(&mut stage, C, MemberRole::Voter);
     stage.say("A dies. B is elected with the witness's vote, and promotes the learner.");
     stage.stop(A);
     stage.run_ms(1_000);

@@ -1,4 +1,4 @@
-//! The edge: the application's callbacks in a host. An edge runs in the host's task, receives the
+//! The delegate: the application's callbacks in a host. A delegate runs in the host's task, receives the
 //! state machine's events once the records behind them are durable, and requests from the host the
 //! I/O that a state machine cannot perform.
 
@@ -13,7 +13,7 @@ use crate::net::frame::{Lane, LanePositions};
 
 /// The adapter between a state machine and its application. Every method runs in the host's task
 /// and must not block.
-pub trait Edge: Send + 'static {
+pub trait Delegate: Send + 'static {
     /// The hosted state machine.
     type Machine: Machine;
 
@@ -26,19 +26,19 @@ pub trait Edge: Send + 'static {
         actions: &mut Actions<'_, Self::Machine>,
     );
 
-    /// Shows the edge the state machine, just before [`turned`](Self::turned).
+    /// Shows the delegate the state machine, just before [`turned`](Self::turned).
     fn inspect(&mut self, machine: &Self::Machine) {
         let _ = machine;
     }
 
-    /// Called after the host has taken all input for one event-loop iteration. An edge that batches
+    /// Called after the host has taken all input for one event-loop iteration. A delegate that batches
     /// the requests of several callers submits the batch here.
     fn turned(&mut self, actions: &mut Actions<'_, Self::Machine>) {
         let _ = actions;
     }
 
     /// Returns whether the authenticated `peer` may establish a link now. Anyone can generate a
-    /// key, so an edge that knows its members should reject other peers here; otherwise they use up
+    /// key, so a delegate that knows its members should reject other peers here; otherwise they use up
     /// link slots.
     fn admits(&mut self, peer: NodeId) -> bool {
         let _ = peer;
@@ -119,7 +119,7 @@ pub trait Edge: Send + 'static {
         None
     }
 
-    /// Called when the host stops. It then waits for the edge's [jobs](Actions::work), so long ones
+    /// Called when the host stops. It then waits for the delegate's [jobs](Actions::work), so long ones
     /// should be cancelled.
     fn stopping(&mut self) {}
 
@@ -135,7 +135,7 @@ pub trait Edge: Send + 'static {
     }
 }
 
-/// The requests that an edge can make of its host. They are executed in order after the edge's
+/// The requests that a delegate can make of its host. They are executed in order after the delegate's
 /// method returns.
 #[derive(Debug)]
 pub struct Actions<'a, M: Machine> {

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
 use crate::disk::storage::StorageError;
-use crate::host::delegate::{Actions, Edge};
+use crate::host::delegate::{Actions, Delegate};
 use crate::net::frame::WireError;
 pub use crate::net::metrics::{
     ConnectionMetrics, LinkMetrics, Metrics, Offence, Traffic, Unreached,
@@ -18,7 +18,7 @@ pub use crate::net::metrics::{
 pub const INBOX_REQUESTS: usize = 1024;
 
 /// A handle to a running host. Clones refer to the same host.
-pub struct Handle<E: Edge> {
+pub struct Handle<E: Delegate> {
     requests: mpsc::Sender<Request<E>>,
 }
 
@@ -50,25 +50,25 @@ pub enum HostError {
         /// The operating system's error.
         error: io::Error,
     },
-    /// The state machine, the edge or the host violated an internal invariant and panicked.
+    /// The state machine, the delegate or the host violated an internal invariant and panicked.
     #[error("the host panicked: {0}")]
     Panicked(String),
 }
 
 /// A deferred reply to a query. Calling it sends the reply.
 pub(crate) type DeferredReply = Box<dyn FnOnce() + Send>;
-type Query<E> = Box<dyn FnOnce(&<E as Edge>::Machine, &mut E) -> DeferredReply + Send>;
-type WithEdge<E> = Box<dyn FnOnce(&mut E, &mut Actions<'_, <E as Edge>::Machine>) + Send>;
+type Query<E> = Box<dyn FnOnce(&<E as Delegate>::Machine, &mut E) -> DeferredReply + Send>;
+type WithDelegate<E> = Box<dyn FnOnce(&mut E, &mut Actions<'_, <E as Delegate>::Machine>) + Send>;
 
-pub(crate) enum Request<E: Edge> {
+pub(crate) enum Request<E: Delegate> {
     Command(<E::Machine as Machine>::Command),
     Query(Query<E>),
-    WithEdge(WithEdge<E>),
+    WithDelegate(WithDelegate<E>),
     Metrics(oneshot::Sender<Metrics>),
     Capture(oneshot::Sender<Option<Capture>>),
 }
 
-impl<E: Edge> Handle<E> {
+impl<E: Delegate> Handle<E> {
     pub(crate) fn new() -> (Self, mpsc::Receiver<Request<E>>) {
         let (requests, receiver) = mpsc::channel(INBOX_REQUESTS);
         (Self { requests }, receiver)
@@ -88,8 +88,8 @@ impl<E: Edge> Handle<E> {
         f: impl FnOnce(&E::Machine, &mut E) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let (sender, receiver) = oneshot::channel();
-        let query: Query<E> = Box::new(move |machine, edge| {
-            let answer = f(machine, edge);
+        let query: Query<E> = Box::new(move |machine, delegate| {
+            let answer = f(machine, delegate);
             Box::new(move || drop(sender.send(answer)))
         });
         self.call(Request::Query(query), receiver).await
@@ -111,23 +111,24 @@ impl<E: Edge> Handle<E> {
 
     /// Runs `f` in the host's task and returns its result immediately, without waiting for
     /// durability. `f` must not block.
-    pub async fn with_edge<T: Send + 'static>(
+    pub async fn with_delegate<T: Send + 'static>(
         &self,
         f: impl FnOnce(&mut E, &mut Actions<'_, E::Machine>) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         let (sender, receiver) = oneshot::channel();
-        let run: WithEdge<E> = Box::new(move |edge, actions| drop(sender.send(f(edge, actions))));
-        self.call(Request::WithEdge(run), receiver).await
+        let run: WithDelegate<E> =
+            Box::new(move |delegate, actions| drop(sender.send(f(delegate, actions))));
+        self.call(Request::WithDelegate(run), receiver).await
     }
 
     /// Queues `f` to run in the host's task without waiting for it; `f` must send any reply itself.
     /// Cancel safe: if the future is dropped before it completes, `f` never runs. `f` must not
     /// block.
-    pub async fn tell_edge(
+    pub async fn tell_delegate(
         &self,
         f: impl FnOnce(&mut E, &mut Actions<'_, E::Machine>) + Send + 'static,
     ) -> Result<(), Stopped> {
-        self.requests.send(Request::WithEdge(Box::new(f))).await.map_err(|_| Stopped)
+        self.requests.send(Request::WithDelegate(Box::new(f))).await.map_err(|_| Stopped)
     }
 
     /// Returns the host's current metrics.
@@ -166,13 +167,13 @@ impl<E: Edge> Handle<E> {
     }
 }
 
-impl<E: Edge> Clone for Handle<E> {
+impl<E: Delegate> Clone for Handle<E> {
     fn clone(&self) -> Self {
         Self { requests: self.requests.clone() }
     }
 }
 
-impl<E: Edge> fmt::Debug for Handle<E> {
+impl<E: Delegate> fmt::Debug for Handle<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").finish_non_exhaustive()
     }

@@ -69,7 +69,7 @@ const CHECKPOINT_IDLE: Duration = Duration::from_secs(1);
 /// Delay before a WAL checkpoint is retried on a full disk.
 const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 
-/// A read requested by the edge: the positions and the callback.
+/// A read requested by the delegate: the positions and the callback.
 type LogRead<M> = (Vec<u64>, ReadCallback<M>);
 
 /// A completed disk operation.

@@ -36,7 +36,7 @@ use tracing::{Instrument, error, info, info_span};
 
 use crate::disk::journal::Journal;
 use crate::disk::storage::{Storage, StorageError};
-use crate::host::delegate::Edge;
+use crate::host::delegate::Delegate;
 pub use crate::host::handle::HostError;
 use crate::host::handle::{Handle, Request};
 use crate::host::log::{Done, Log, ReadDone};
@@ -80,11 +80,11 @@ const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// The components needed to start a host.
 #[derive(Debug)]
-pub struct Setup<E: Edge, N: Net, C> {
+pub struct Setup<E: Delegate, N: Net, C> {
     /// A newly created state machine. The host restores its persisted records into it.
     pub machine: E::Machine,
     /// The application's callbacks.
-    pub edge: E,
+    pub delegate: E,
     /// The network on which to listen and dial.
     pub net: N,
     /// The endpoints of other hosts that share the same listener. Use the default if there are
@@ -154,7 +154,7 @@ pub type Starting<'a, T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send +
 /// reads the whole log on the calling task.
 pub async fn start<E, N, C>(setup: Setup<E, N, C>) -> Result<Running<E>, HostError>
 where
-    E: Edge,
+    E: Delegate,
     E::Machine: Machine<Message: Send, Record: Send, Command: Send, Event: Send> + Send + 'static,
     N: Net,
     C: Codec<E::Machine>,
@@ -172,22 +172,23 @@ pub async fn start_recording<E, N, C>(
     recorder: Option<FlightRecorder<E::Machine>>,
 ) -> Result<Running<E>, HostError>
 where
-    E: Edge,
+    E: Delegate,
     E::Machine: Machine<Message: Send, Record: Send, Command: Send, Event: Send> + Send + 'static,
     N: Net,
     C: Codec<E::Machine>,
 {
-    let Setup { mut machine, mut edge, net, rooms, codec, identity, storage, journal, settings } =
+    let Setup { mut machine, mut delegate, net, rooms, codec, identity, storage, journal, .. } =
         setup;
+    let settings = setup.settings;
     let span = info_span!("host", me = %identity.id().short());
     let images =
-        span.in_scope(|| restore(&storage, journal.as_ref(), &codec, &mut machine, &mut edge))?;
+        span.in_scope(|| restore(&storage, journal.as_ref(), &codec, &mut machine, &mut delegate))?;
     let (inbox, arrivals) = Inbox::new();
     let (handle, requests) = Handle::new();
     let (tasks, stop) = (Tasks::new(span.clone()), CancellationToken::new());
     let outbox = Outbox::new(OutboxParts {
         me: identity.id(),
-        edge,
+        delegate,
         codec,
         log: Log::new(storage, journal, images),
         link_queue_bytes: settings.link_queue_bytes,
@@ -252,14 +253,14 @@ where
 /// A running host. Dropping this value stops the host asynchronously; [`stop`](Self::stop) waits
 /// until it has stopped.
 #[derive(Debug)]
-pub struct Running<E: Edge> {
+pub struct Running<E: Delegate> {
     handle: Handle<E>,
     local_addr: Option<String>,
     stop: DropGuard,
     task: Option<JoinHandle<Result<(), HostError>>>,
 }
 
-impl<E: Edge> Running<E> {
+impl<E: Delegate> Running<E> {
     /// Returns a handle to the host.
     #[must_use]
     pub fn handle(&self) -> Handle<E> {
@@ -300,7 +301,7 @@ pub fn wall() -> WallTime {
     WallTime(since.as_millis() as u64)
 }
 
-struct Host<E: Edge, N: Net, C> {
+struct Host<E: Delegate, N: Net, C> {
     machine: E::Machine,
     stepper: Stepper<E::Machine>,
     outbox: Outbox<E, C>,
@@ -317,7 +318,7 @@ struct Host<E: Edge, N: Net, C> {
 
 impl<E, N, C> Host<E, N, C>
 where
-    E: Edge,
+    E: Delegate,
     E::Machine: Machine<Message: Send, Record: Send, Command: Send, Event: Send> + Send + 'static,
     N: Net,
     C: Codec<E::Machine>,
@@ -337,7 +338,7 @@ where
         while self.arrivals.try_recv().is_ok() {}
         self.tasks.finish().await;
         // The results of running jobs are no longer needed, but their threads must end.
-        self.outbox.edge.stopping();
+        self.outbox.delegate.stopping();
         while !self.outbox.jobs.is_empty() {
             next_job_result(&mut self.outbox.jobs).await;
         }
@@ -374,14 +375,14 @@ where
     }
 
     fn start_writes(&mut self) {
-        self.outbox.log.start(&mut || self.outbox.edge.seal(&self.machine));
+        self.outbox.log.start(&mut || self.outbox.delegate.seal(&self.machine));
     }
 
     /// Takes an index snapshot of the state machine if one is due. Another thread writes it to
     /// disk.
     fn snapshot_if_due(&mut self, last: bool) {
         if self.outbox.log.images.is_due(last) {
-            let image = self.outbox.edge.image(&self.machine);
+            let image = self.outbox.delegate.image(&self.machine);
             self.outbox.log.images.take(self.outbox.log.next().store, image);
         }
     }
@@ -403,9 +404,9 @@ where
         self.tick();
         self.dial();
         self.take_inputs();
-        self.outbox.edge.inspect(&self.machine);
+        self.outbox.delegate.inspect(&self.machine);
         let logged = self.outbox.log.next();
-        self.outbox.call_edge(logged, |edge, actions| edge.turned(actions));
+        self.outbox.call_delegate(logged, |delegate, actions| delegate.turned(actions));
     }
 
     /// Processes pending inputs. The host's own inputs go first, so that a message cannot overtake
@@ -451,7 +452,7 @@ where
             entropy: random_u64(),
         };
         self.steps += 1;
-        if let Some(observer) = self.outbox.edge.observer() {
+        if let Some(observer) = self.outbox.delegate.observer() {
             observer.before_step(cx, &input, annotation);
         }
         self.stepper.step(&mut self.machine, cx, input, &mut self.outbox);
@@ -489,11 +490,11 @@ where
         match request {
             Request::Command(command) => self.step(Input::Command(command)),
             Request::Query(query) => {
-                let answer = query(&self.machine, &mut self.outbox.edge);
+                let answer = query(&self.machine, &mut self.outbox.delegate);
                 self.outbox.hold(answer);
                 self.outbox.release();
             }
-            Request::WithEdge(act) => self.outbox.call_edge(self.outbox.log.next(), act),
+            Request::WithDelegate(act) => self.outbox.call_delegate(self.outbox.log.next(), act),
             Request::Capture(reply) => {
                 let capture = self.stepper.capture(&self.machine);
                 // The capsule must not reveal a signed entry that a crash could still undo.
@@ -524,7 +525,7 @@ where
                 let expected = target.expected;
                 let unreachable = expected.filter(|peer| self.outbox.dials.is_unreachable(*peer));
                 if let Some(command) =
-                    unreachable.and_then(|peer| self.outbox.edge.unreachable(peer))
+                    unreachable.and_then(|peer| self.outbox.delegate.unreachable(peer))
                 {
                     self.step(Input::Command(command));
                 }
@@ -536,7 +537,7 @@ where
             }
             Arrival::Part { link, peer } => {
                 if self.outbox.is_current(peer, link)
-                    && let Some(command) = self.outbox.edge.arriving(peer)
+                    && let Some(command) = self.outbox.delegate.arriving(peer)
                 {
                     self.step(Input::Command(command));
                 }
@@ -552,7 +553,7 @@ where
     fn on_storage_done(&mut self, done: Done<E::Machine>) {
         match done {
             Done::Commit { lane, started_at, took } => {
-                if let Some(observer) = self.outbox.edge.observer() {
+                if let Some(observer) = self.outbox.delegate.observer() {
                     let position = self.outbox.log.durable().of(lane);
                     observer.synced(lane, position, started_at.elapsed(), took);
                 }
@@ -565,7 +566,7 @@ where
                 }
                 for report in corrupted {
                     error!(%report, "corrupt record not served");
-                    self.outbox.edge.corrupted(report);
+                    self.outbox.delegate.corrupted(report);
                 }
                 self.outbox.local.extend(commands.into_iter().map(Input::Command));
             }
@@ -585,10 +586,10 @@ async fn next_job_result<T>(jobs: &mut VecDeque<JoinHandle<T>>) -> T {
     });
     let (at, result) = any.await;
     jobs.remove(at);
-    result.unwrap_or_else(|error| panic!("a background job of the edge failed: {error}"))
+    result.unwrap_or_else(|error| panic!("a background job of the delegate failed: {error}"))
 }
 
-impl<E: Edge, N: Net, C> fmt::Debug for Host<E, N, C> {
+impl<E: Delegate, N: Net, C> fmt::Debug for Host<E, N, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Host").field("steps", &self.steps).finish_non_exhaustive()
     }

@@ -11,7 +11,7 @@ use quorate_mesh::queues::Outgoing;
 use tracing::{debug, info, warn};
 
 use crate::clock::Clock;
-use crate::host::delegate::{Action, Actions, Edge};
+use crate::host::delegate::{Action, Actions, Delegate};
 use crate::host::handle::DeferredReply;
 use crate::host::log::Log;
 use crate::host::random::random_u64;
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 /// Number of effects waiting for the disk at which the host stops taking input.
 const MAX_PENDING_EFFECTS: usize = 65_536;
 
-/// Number of queued internal inputs (from the machine, its edge or its links) at which the host
+/// Number of queued internal inputs (from the machine, its delegate or its links) at which the host
 /// stops taking external input.
 const MAX_LOCAL: usize = 65_536;
 
@@ -39,9 +39,9 @@ enum PendingEffect<M: Machine> {
 }
 
 /// All of a host's state except its state machine.
-pub(crate) struct Outbox<E: Edge, C> {
+pub(crate) struct Outbox<E: Delegate, C> {
     pub(crate) me: NodeId,
-    pub(crate) edge: E,
+    pub(crate) delegate: E,
     pub(crate) codec: C,
     pub(crate) log: Log<E::Machine>,
     pub(crate) clock: Clock,
@@ -49,7 +49,7 @@ pub(crate) struct Outbox<E: Edge, C> {
     pub(crate) closings: Arc<CloseCounters>,
     /// Internal inputs, which are processed before any external ones.
     pub(crate) local: VecDeque<Input<E::Machine>>,
-    /// The edge's background jobs, oldest first. Each returns a command. The queue is unbounded,
+    /// The delegate's background jobs, oldest first. Each returns a command. The queue is unbounded,
     /// but state machines request only one job at a time.
     pub(crate) jobs: VecDeque<JoinHandle<<E::Machine as Machine>::Command>>,
     pub(crate) link_queue_bytes: usize,
@@ -71,9 +71,9 @@ pub(crate) struct Outbox<E: Edge, C> {
 }
 
 /// The components needed to create an outbox.
-pub(crate) struct OutboxParts<E: Edge, C> {
+pub(crate) struct OutboxParts<E: Delegate, C> {
     pub(crate) me: NodeId,
-    pub(crate) edge: E,
+    pub(crate) delegate: E,
     pub(crate) codec: C,
     pub(crate) log: Log<E::Machine>,
     pub(crate) link_queue_bytes: usize,
@@ -82,14 +82,14 @@ pub(crate) struct OutboxParts<E: Edge, C> {
 
 impl<E, C> Outbox<E, C>
 where
-    E: Edge<Machine: Machine<Command: Send> + 'static>,
+    E: Delegate<Machine: Machine<Command: Send> + 'static>,
     C: Codec<E::Machine>,
 {
     pub(crate) fn new(parts: OutboxParts<E, C>) -> Self {
-        let OutboxParts { me, edge, codec, log, link_queue_bytes, max_connections } = parts;
+        let OutboxParts { me, delegate, codec, log, link_queue_bytes, max_connections } = parts;
         Self {
             me,
-            edge,
+            delegate,
             codec,
             log,
             clock: Clock::start(),
@@ -124,7 +124,7 @@ where
 
     /// Shows the observer the state after a step, and sends the messages that it has deferred.
     pub(crate) fn after_step(&mut self, machine: &E::Machine) {
-        let Some(observer) = self.edge.observer() else { return };
+        let Some(observer) = self.delegate.observer() else { return };
         observer.after_step(machine);
         for (to, message) in std::mem::take(&mut self.deferred) {
             self.transmit(to, message);
@@ -137,7 +137,7 @@ where
             match effect {
                 PendingEffect::Send(to, message) => self.transmit(to, message),
                 PendingEffect::Emit(event) => {
-                    self.call_edge(logged, |edge, actions| edge.event(event, actions));
+                    self.call_delegate(logged, |delegate, actions| delegate.event(event, actions));
                 }
                 PendingEffect::Answer(answer) => answer(),
             }
@@ -169,13 +169,13 @@ where
         queue.push_back((self.log.next(), effect));
     }
 
-    /// Calls `act` on the edge, then executes the actions that it requested.
-    pub(crate) fn call_edge(
+    /// Calls `act` on the delegate, then executes the actions that it requested.
+    pub(crate) fn call_delegate(
         &mut self,
         logged: LanePositions,
         act: impl FnOnce(&mut E, &mut Actions<'_, E::Machine>),
     ) {
-        act(&mut self.edge, &mut Actions { queue: &mut self.actions, logged });
+        act(&mut self.delegate, &mut Actions { queue: &mut self.actions, logged });
         for action in std::mem::take(&mut self.actions) {
             match action {
                 Action::Command(command) => self.local.push_back(Input::Command(command)),
@@ -233,7 +233,7 @@ where
         };
         let sealed = seal(|out| {
             self.codec.encode_message(&message, out);
-            if let Some(observer) = self.edge.observer() {
+            if let Some(observer) = self.delegate.observer() {
                 observer.annotate(to, &message, out);
             }
         });
@@ -293,9 +293,9 @@ where
         }
         self.opened += 1;
         self.links.insert(peer, link);
-        let answered = unnamed.then(|| self.edge.answered(peer)).flatten();
+        let answered = unnamed.then(|| self.delegate.answered(peer)).flatten();
         self.local.extend(answered.map(Input::Command));
-        self.local.extend(self.edge.linked(peer, &near).map(Input::Command));
+        self.local.extend(self.delegate.linked(peer, &near).map(Input::Command));
         self.local.push_back(Input::Link { peer, up: true });
         Some(task)
     }
@@ -306,7 +306,7 @@ where
         let refused = if peer == self.me {
             Some(CloseReason::SelfConnection)
         } else {
-            (!self.edge.admits(peer)).then_some(CloseReason::NotAdmitted)
+            (!self.delegate.admits(peer)).then_some(CloseReason::NotAdmitted)
         };
         if let Some(reason) = refused {
             // Keep retrying, since a different node may answer at this address later.
@@ -398,14 +398,14 @@ where
 
 impl<E, C> Effects<E::Machine> for Outbox<E, C>
 where
-    E: Edge<Machine: Machine<Command: Send> + 'static>,
+    E: Delegate<Machine: Machine<Command: Send> + 'static>,
     C: Codec<E::Machine>,
 {
     fn persist(&mut self, record: <E::Machine as Machine>::Record) {
         let lane = self.codec.record_lane(&record);
         let position = self.log.next().of(lane);
-        self.edge.record(lane, position, &record);
-        if let Some(observer) = self.edge.observer() {
+        self.delegate.record(lane, position, &record);
+        if let Some(observer) = self.delegate.observer() {
             observer.persisted(lane, position, &record);
         }
         let mut bytes = Vec::new();
@@ -418,7 +418,7 @@ where
     }
 
     fn send_now(&mut self, to: NodeId, message: <E::Machine as Machine>::Message) {
-        if self.edge.observer().is_some_and(|observer| observer.defers(&message)) {
+        if self.delegate.observer().is_some_and(|observer| observer.defers(&message)) {
             self.deferred.push((to, message));
         } else {
             self.transmit(to, message);
@@ -432,6 +432,6 @@ where
     fn emit_now(&mut self, event: <E::Machine as Machine>::Event) {
         // Such an event may refer only to log positions that are already durable.
         let logged = self.log.durable();
-        self.call_edge(logged, |edge, actions| edge.event(event, actions));
+        self.call_delegate(logged, |delegate, actions| delegate.event(event, actions));
     }
 }

@@ -74,7 +74,8 @@ impl Mirror {
             return Err(BackupError::OtherOrigin);
         }
         let read = |machine: &Machine| {
-            let stores = machine.books().into_iter().flat_map(|books| books.stores());
+            let stores =
+                machine.accounting().into_iter().flat_map(|accounting| accounting.stores());
             let staying = stores.filter(|(_, it)| it.leaving.is_none()).map(|(_, it)| it.founding);
             (staying.collect::<Vec<_>>(), machine.admissions(), machine.leases())
         };

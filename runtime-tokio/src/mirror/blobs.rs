@@ -31,7 +31,7 @@ use tracing::{debug, warn};
 
 use super::bucket::blobs::BlockCache;
 use super::bucket::{Behind, Bucket, Reply, decode, encode};
-use super::host::MirrorEdge;
+use super::host::MirrorDelegate;
 use crate::clock::Clock;
 use crate::disk::damage::is_unreadable;
 use crate::disk::files;
@@ -266,7 +266,7 @@ impl MirroredBlobs {
     }
 
     /// Makes the stored blobs follow the inventory, until the future is dropped.
-    pub(super) async fn reconcile(self: Arc<MirroredBlobs>, books: Handle<MirrorEdge>) {
+    pub(super) async fn reconcile(self: Arc<MirroredBlobs>, accounting: Handle<MirrorDelegate>) {
         let mut task = Reconciler {
             saved: self
                 .dir
@@ -275,7 +275,7 @@ impl MirroredBlobs {
                 .then(|| self.inventory(Inventory::digest)),
             charged: stored_bytes(&self.dir),
             blobs: self,
-            books,
+            accounting,
             uploaded: None,
             has_merged: false,
             listed_at: None,
@@ -300,7 +300,7 @@ impl MirroredBlobs {
 /// The state of [`MirroredBlobs::reconcile`].
 struct Reconciler {
     blobs: Arc<MirroredBlobs>,
-    books: Handle<MirrorEdge>,
+    accounting: Handle<MirrorDelegate>,
     /// The digests of the inventory on disk and in the bucket.
     saved: Option<Hash>,
     uploaded: Option<Hash>,
@@ -525,7 +525,7 @@ impl Reconciler {
     /// Reports the size of the blobs to the accounting, or requests it. Returns whether it was granted.
     async fn charge(&mut self, bytes: u64, is_request: bool) -> io::Result<bool> {
         let store = self.blobs.store;
-        self.books
+        self.accounting
             .command(Command::Blobs { store, bytes, is_request })
             .await
             .map_err(io::Error::other)?;
@@ -533,7 +533,7 @@ impl Reconciler {
             files::replace(&self.blobs.dir.join(BYTES_FILE), |_| Ok(encode(&bytes)))?;
             self.charged = bytes;
         }
-        let granted = self.books.query(move |mirror, _| mirror.blob_bytes(&store)).await;
+        let granted = self.accounting.query(move |mirror, _| mirror.blob_bytes(&store)).await;
         Ok(granted.map_err(io::Error::other)? == bytes)
     }
 }

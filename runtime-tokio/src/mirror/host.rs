@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
-use crate::host::delegate::{Actions, Edge};
+use crate::host::delegate::{Actions, Delegate};
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 use crate::net::peer_keys::PeerKeys;
 
@@ -137,33 +137,33 @@ impl DesiredStates {
 
 /// The adapter between the mirror's control plane and the tasks that execute its decisions.
 #[derive(Debug)]
-pub struct MirrorEdge {
+pub struct MirrorDelegate {
     wishes: Arc<DesiredStates>,
     happened: Arc<Notify>,
     questions: mpsc::Sender<Event>,
     peer_keys: Arc<PeerKeys>,
 }
 
-/// The receiving ends of a `MirrorEdge`.
+/// The receiving ends of a `MirrorDelegate`.
 #[derive(Debug)]
-pub(super) struct EdgeReceivers {
+pub(super) struct DelegateReceivers {
     pub(super) wishes: Arc<DesiredStates>,
     pub(super) questions: mpsc::Receiver<Event>,
     /// Notified whenever the control plane emits a notice.
     pub(super) happened: Arc<Notify>,
 }
 
-impl MirrorEdge {
-    pub(super) fn new(peer_keys: Arc<PeerKeys>) -> (MirrorEdge, EdgeReceivers) {
+impl MirrorDelegate {
+    pub(super) fn new(peer_keys: Arc<PeerKeys>) -> (MirrorDelegate, DelegateReceivers) {
         let desired_states = Arc::new(DesiredStates::default());
         let (sender, questions) = mpsc::channel(MAX_REQUESTS);
         let happened = Arc::new(Notify::new());
-        let ends = EdgeReceivers {
+        let ends = DelegateReceivers {
             wishes: Arc::clone(&desired_states),
             questions,
             happened: Arc::clone(&happened),
         };
-        (MirrorEdge { wishes: desired_states, happened, questions: sender, peer_keys }, ends)
+        (MirrorDelegate { wishes: desired_states, happened, questions: sender, peer_keys }, ends)
     }
 
     fn enqueue(&self, question: Event) {
@@ -173,7 +173,7 @@ impl MirrorEdge {
     }
 }
 
-impl Edge for MirrorEdge {
+impl Delegate for MirrorDelegate {
     type Machine = Mirror;
 
     fn event(&mut self, event: Event, actions: &mut Actions<'_, Mirror>) {

@@ -67,7 +67,7 @@ pub use backup::{Backup, BackupError};
 pub use blobs::BlobStatus;
 use bucket::{Bucket, BucketStatus, ObjectStore};
 
-use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
+use host::{DelegateReceivers, MirrorCodec, MirrorDelegate, ROOM};
 use owner::Owner;
 use quota::MirrorDisk;
 pub(crate) use reconciler::Maintenance;
@@ -84,7 +84,7 @@ const MAX_REQUESTS: usize = 256;
 /// A handle to a node's mirroring component. Clones refer to the same component.
 #[derive(Clone, Debug)]
 pub struct Mirror {
-    handle: Handle<MirrorEdge>,
+    handle: Handle<MirrorDelegate>,
     happened: Arc<Notify>,
     node: Node,
     owner: Arc<Owner>,
@@ -101,7 +101,7 @@ pub struct Mirror {
 /// [`stop`](Self::stop) waits for them.
 #[derive(Debug)]
 pub struct RunningMirror {
-    running: Running<MirrorEdge>,
+    running: Running<MirrorDelegate>,
     tasks: TaskTracker,
     stop: DropGuard,
 }
@@ -189,13 +189,13 @@ impl Mirror {
     ) -> Result<(Mirror, RunningMirror), MirrorError> {
         let Host { node, data, rooms, .. } = host;
         let (identity, keys, dir) = (node.tls_identity(), node.shared_keys(), data.join(DIR));
-        let (edge, EdgeReceivers { wishes, questions, happened }) =
-            MirrorEdge::new(Arc::clone(identity.peer_keys()));
+        let (delegate, DelegateReceivers { wishes, questions, happened }) =
+            MirrorDelegate::new(Arc::clone(identity.peer_keys()));
         let storage = open(&dir)?;
         let probes = storage.probes();
         let setup = Setup {
             machine: machine(&node, terms).with_read_priority(read_priority),
-            edge,
+            delegate,
             net: TokioNet,
             rooms: rooms.clone(),
             codec: MirrorCodec,

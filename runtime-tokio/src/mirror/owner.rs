@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use super::host::{MirrorEdge, ROOM};
+use super::host::{MirrorDelegate, ROOM};
 use super::listing::{self, BlobStatuses};
 use crate::host::handle::{Handle, Stopped};
 use crate::net::streams::Streams;
@@ -74,7 +74,7 @@ type Choices = Arc<SortedMap<NodeId, (String, Selection)>>;
 #[derive(Debug)]
 pub(super) struct Owner {
     main: Node,
-    books: Handle<MirrorEdge>,
+    accounting: Handle<MirrorDelegate>,
     streams: Streams,
     pub(super) blobs: BlobStatuses,
     mirrors: Mutex<SortedMap<NodeId, UsedMirror>>,
@@ -89,9 +89,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Owner {
-    pub(super) fn new(main: Node, books: Handle<MirrorEdge>, streams: Streams) -> Arc<Owner> {
+    pub(super) fn new(
+        main: Node,
+        accounting: Handle<MirrorDelegate>,
+        streams: Streams,
+    ) -> Arc<Owner> {
         let (blobs, mirrors, stores, changed) = Default::default();
-        Arc::new(Owner { main, books, streams, blobs, mirrors, stores, changed })
+        Arc::new(Owner { main, accounting, streams, blobs, mirrors, stores, changed })
     }
 
     /// Executes a request from the control plane. Audits run in `audits`.
@@ -123,7 +127,8 @@ impl Owner {
 
     /// Audits a store's blobs, and then supplies the hashes for the audit of its entries.
     async fn audit(&self, ticket: u64, places: Vec<EntryPosition>) -> Result<(), NodeError> {
-        let Some((mirror, store)) = self.books.query(move |it, _| it.audited(ticket)).await? else {
+        let Some((mirror, store)) = self.accounting.query(move |it, _| it.audited(ticket)).await?
+        else {
             return Ok(());
         };
         let node =
@@ -137,7 +142,7 @@ impl Owner {
                 Command::Hashes { ticket, hashes: Vec::new() }
             }
         };
-        Ok(self.books.command(command).await?)
+        Ok(self.accounting.command(command).await?)
     }
 
     fn open_stores(&self) -> SortedMap<Hash, (Founding, Node)> {
@@ -156,8 +161,8 @@ impl Owner {
                 self.admit(&own).await?;
                 if reported.as_ref() != Some(&own) {
                     let OwnStore { founding, contacts, entries, members, .. } = own.clone();
-                    self.books.command(Command::Members(members)).await?;
-                    self.books.command(Command::Own { founding, contacts, entries }).await?;
+                    self.accounting.command(Command::Members(members)).await?;
+                    self.accounting.command(Command::Own { founding, contacts, entries }).await?;
                 }
                 self.report_secondary(&mut secondary, &reported.insert(own).mirrors).await?;
             }
@@ -186,8 +191,8 @@ impl Owner {
             // The mirror may have been released in the meantime.
             if lock(&self.mirrors).contains_key(&mirror) {
                 let reception = format!("{address}/{ROOM}");
-                self.books
-                    .with_edge(move |_, actions| actions.dial(reception, Some(mirror)))
+                self.accounting
+                    .with_delegate(move |_, actions| actions.dial(reception, Some(mirror)))
                     .await?;
             }
             match admitted {
@@ -212,13 +217,13 @@ impl Owner {
         admitted: &BTreeSet<NodeId>,
     ) -> Result<(), Stopped> {
         let (open, admitted) = (self.open_stores(), admitted.clone());
-        let choose = move |machine: &quorate_mirror::Mirror, _: &mut MirrorEdge| {
+        let choose = move |machine: &quorate_mirror::Mirror, _: &mut MirrorDelegate| {
             let used = machine.sides().map(|side| &side.using);
             let used = used.filter(|it| admitted.contains(&it.mirror) && !it.leaving);
             used.map(|it| (it.mirror, (it.address.clone(), machine.selection(&it.mirror))))
                 .collect()
         };
-        let choices: Choices = Arc::new(self.books.query(choose).await?);
+        let choices: Choices = Arc::new(self.accounting.query(choose).await?);
         // A store that has closed keeps its lease until it expires, as a backup of an archived one.
         known.retain(|store, it| open.contains_key(store) && !it.node.has_stopped());
         for (store, (founding, node)) in open {
@@ -270,7 +275,9 @@ impl Owner {
             return Ok(false);
         };
         secondary.mirrors.clone_from(&mirrors);
-        self.books.command(Command::Secondary { founding, contacts, entries, mirrors }).await?;
+        self.accounting
+            .command(Command::Secondary { founding, contacts, entries, mirrors })
+            .await?;
         Ok(is_done)
     }
 }

@@ -47,7 +47,7 @@ use tracing::{debug, error, info, warn};
 
 use super::blobs::MirroredBlobs;
 use super::bucket::Bucket;
-use super::host::{DesiredState, DesiredStates, MirrorEdge};
+use super::host::{DesiredState, DesiredStates, MirrorDelegate};
 use super::listing;
 use super::quota::{MirrorDisk, StoreQuota, size_at};
 use crate::disk::storage::StorageError;
@@ -152,7 +152,7 @@ struct ServedStore {
 pub(super) struct MirrorReconciler {
     context: MirrorContext,
     disk: Arc<MirrorDisk>,
-    books: Handle<MirrorEdge>,
+    accounting: Handle<MirrorDelegate>,
     wishes: Arc<DesiredStates>,
     served: SortedMap<Hash, ServedStore>,
     /// Stores that are opened on demand.
@@ -171,14 +171,14 @@ impl MirrorReconciler {
     pub(super) fn new(
         context: MirrorContext,
         disk: Arc<MirrorDisk>,
-        books: Handle<MirrorEdge>,
+        accounting: Handle<MirrorDelegate>,
         desired_states: Arc<DesiredStates>,
     ) -> MirrorReconciler {
         let (served, closed) = (SortedMap::new(), SortedMap::new());
         MirrorReconciler {
             context,
             disk,
-            books,
+            accounting,
             wishes: desired_states,
             served,
             closed,
@@ -400,11 +400,11 @@ impl MirrorReconciler {
             let bytes = served.plan.wall.charged(bytes);
             let active = served.was_used().await;
             if served.was_read().await {
-                self.books.command(Command::Served(store)).await?;
+                self.accounting.command(Command::Served(store)).await?;
             }
             if served.reported_bytes != bytes || active {
                 served.reported_bytes = bytes;
-                self.books.command(Command::Measured { store, bytes, active }).await?;
+                self.accounting.command(Command::Measured { store, bytes, active }).await?;
             }
             self.enforce_quota(&store).await;
         }
@@ -477,7 +477,7 @@ impl MirrorReconciler {
             }
             _ => return Ok(()),
         };
-        self.books.command(command).await
+        self.accounting.command(command).await
     }
 
     fn store_dir(&self, store: &Hash) -> PathBuf {

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::bucket::{Behind, Bucket};
-use super::host::MirrorEdge;
+use super::host::MirrorDelegate;
 use super::tokens::TokenList;
 use crate::host::handle::Handle;
 
@@ -29,10 +29,10 @@ const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// Gives a mirror whose own records are empty the tokens, the trust and the leases from its bucket.
 pub(super) async fn take_over(
     bucket: &Bucket,
-    books: &Handle<MirrorEdge>,
+    accounting: &Handle<MirrorDelegate>,
     tokens: &TokenList,
 ) -> io::Result<()> {
-    if !books.query(|machine, _| machine.is_new()).await.map_err(io::Error::other)? {
+    if !accounting.query(|machine, _| machine.is_new()).await.map_err(io::Error::other)? {
         return Ok(());
     }
     let (admissions, leases) = bucket.own_grants().await?;
@@ -42,15 +42,18 @@ pub(super) async fn take_over(
             own.clone_from(admissions.tokens());
             true
         };
-        tokens.change(books, restore).await.map_err(io::Error::other)?;
+        tokens.change(accounting, restore).await.map_err(io::Error::other)?;
     }
-    books.command(Command::TakeOver(Box::new((admissions, leases)))).await.map_err(io::Error::other)
+    accounting
+        .command(Command::TakeOver(Box::new((admissions, leases))))
+        .await
+        .map_err(io::Error::other)
 }
 
 /// The task that writes a mirror's grants, and reads those of the others.
 pub(super) struct Sharing {
     bucket: Arc<Bucket>,
-    books: Handle<MirrorEdge>,
+    accounting: Handle<MirrorDelegate>,
     /// What the bucket has.
     admissions: Option<Admissions>,
     leases: Option<Leases>,
@@ -60,12 +63,12 @@ pub(super) struct Sharing {
 }
 
 impl Sharing {
-    pub(super) fn new(bucket: Arc<Bucket>, books: Handle<MirrorEdge>) -> Sharing {
+    pub(super) fn new(bucket: Arc<Bucket>, accounting: Handle<MirrorDelegate>) -> Sharing {
         let now = Instant::now();
         Sharing {
             behind: Some(bucket.fall_behind()),
             bucket,
-            books,
+            accounting,
             admissions: None,
             leases: None,
             leases_due: now,
@@ -97,7 +100,7 @@ impl Sharing {
         self.upload().await?;
         if self.others_due <= Instant::now() {
             let others = self.bucket.admissions_of_others().await?;
-            self.books.command(Command::Shared(others)).await.map_err(io::Error::other)?;
+            self.accounting.command(Command::Shared(others)).await.map_err(io::Error::other)?;
             self.others_due = Instant::now() + POLL_INTERVAL;
         }
         Ok(())
@@ -106,7 +109,7 @@ impl Sharing {
     async fn upload(&mut self) -> io::Result<()> {
         let is_due = self.leases_due <= Instant::now();
         let read = move |it: &Machine| (it.admissions(), is_due.then(|| it.leases()));
-        let found = self.books.query(move |machine, _| read(machine)).await;
+        let found = self.accounting.query(move |machine, _| read(machine)).await;
         let (admissions, leases) = found.map_err(io::Error::other)?;
         if self.admissions.as_ref() != Some(&admissions) {
             // If this fails, it is unknown what the bucket has.

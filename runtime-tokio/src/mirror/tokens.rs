@@ -9,7 +9,7 @@ use quorate_mirror::Command;
 use quorate_mirror::tokens::{MAX_TOKENS, Tokens};
 use tokio::sync::Mutex;
 
-use super::host::MirrorEdge;
+use super::host::MirrorDelegate;
 use crate::disk::files;
 use crate::host::handle::{Handle, Stopped};
 
@@ -63,7 +63,7 @@ impl TokenList {
     /// returns false if the list is full.
     pub(super) async fn change(
         &self,
-        books: &Handle<MirrorEdge>,
+        accounting: &Handle<MirrorDelegate>,
         change: impl FnOnce(&mut Tokens) -> bool,
     ) -> Result<(), TokenError> {
         let mut tokens = self.tokens.lock().await;
@@ -75,6 +75,6 @@ impl TokenList {
         files::replace(&self.path, bytes)
             .map_err(|error| TokenError::Io { path: self.path.clone(), error })?;
         tokens.clone_from(&changed);
-        Ok(books.command(Command::Tokens(changed)).await?)
+        Ok(accounting.command(Command::Tokens(changed)).await?)
     }
 }

@@ -44,7 +44,7 @@ close_reasons! {
     SelfConnection => "self_connection",
     /// The connection addressed an endpoint that does not exist here. See [`shared_listener`](crate::net::shared_listener).
     NoSuchRoom => "no_such_room",
-    /// The application's edge did not admit the peer.
+    /// The application's delegate did not admit the peer.
     NotAdmitted => "not_admitted",
     /// Too many handshakes were in progress. This one was evicted as the oldest of the source with
     /// the most handshakes.
@@ -74,7 +74,7 @@ close_reasons! {
     PeerClosed => "peer_closed",
     /// The stream failed with an I/O error.
     Failed => "failed",
-    /// The application's edge requested the disconnect.
+    /// The application's delegate requested the disconnect.
     Disconnected => "disconnected",
     /// This host is shutting down.
     Shutdown => "shutdown",

@@ -35,17 +35,21 @@ pub(crate) struct Tally {
 impl Tallies {
     /// Returns the counters of `peer`, creating them if necessary.
     pub(crate) fn of(&self, peer: NodeId) -> Tally {
-        let mut books = lock(&self.0);
-        if books.peers.len() >= MAX_PAST_PEERS && !books.peers.contains_key(&peer) {
+        let mut accounting = lock(&self.0);
+        if accounting.peers.len() >= MAX_PAST_PEERS && !accounting.peers.contains_key(&peer) {
             let is_gone = |tally: &Tally| Arc::strong_count(&tally.metrics) == 1;
             let departed =
-                books.peers.iter().find(|(_, tally)| is_gone(tally)).map(|(peer, _)| *peer);
-            if let Some(tally) = departed.and_then(|departed| books.peers.remove(&departed)) {
-                books.others.add(&lock(&tally.metrics));
+                accounting.peers.iter().find(|(_, tally)| is_gone(tally)).map(|(peer, _)| *peer);
+            if let Some(tally) = departed.and_then(|departed| accounting.peers.remove(&departed)) {
+                accounting.others.add(&lock(&tally.metrics));
             }
         }
-        let stalls = Arc::clone(&books.stalls);
-        books.peers.entry(peer).or_insert_with(|| Tally { metrics: Arc::default(), stalls }).clone()
+        let stalls = Arc::clone(&accounting.stalls);
+        accounting
+            .peers
+            .entry(peer)
+            .or_insert_with(|| Tally { metrics: Arc::default(), stalls })
+            .clone()
     }
 
     /// Returns how often a stream to any peer has run out of flow-control credit.
@@ -55,9 +59,9 @@ impl Tallies {
 
     /// Returns the current counters per peer, and the total of all untracked peers.
     pub(crate) fn read(&self) -> (BTreeMap<NodeId, ConnectionMetrics>, ConnectionMetrics) {
-        let books = lock(&self.0);
+        let accounting = lock(&self.0);
         let read = |(peer, tally): (&NodeId, &Tally)| (*peer, *lock(&tally.metrics));
-        (books.peers.iter().map(read).collect(), books.others)
+        (accounting.peers.iter().map(read).collect(), accounting.others)
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::NodeEdge;
+use super::NodeDelegate;
 use crate::host::handle::Handle;
 use crate::net::Net;
 
@@ -86,7 +86,7 @@ impl Addresses {
 pub(super) async fn follow_machine<N: Net>(
     (net, listens): (N, String),
     addresses: Arc<Addresses>,
-    handle: Handle<NodeEdge>,
+    handle: Handle<NodeDelegate>,
 ) {
     while !handle.is_closed() {
         sleep(POLL_INTERVAL).await;
@@ -108,7 +108,7 @@ pub(super) async fn follow_machine<N: Net>(
 pub(super) async fn follow_listener(
     (listener, room): (Arc<Addresses>, String),
     addresses: Arc<Addresses>,
-    handle: Handle<NodeEdge>,
+    handle: Handle<NodeDelegate>,
 ) {
     let mut advertised = listener.now();
     while !handle.is_closed() {

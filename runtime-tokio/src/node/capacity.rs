@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{NodeEdge, NodeError, NodeShared};
+use super::{NodeDelegate, NodeError, NodeShared};
 use crate::host::handle::Handle;
 
 /// The indexes may use the machine's memory divided by this number. Other components need memory
@@ -93,7 +93,7 @@ impl Drop for Share {
 
 /// Tracks the size of a node's index, and notifies its state machine when the memory limit is
 /// reached or cleared.
-pub(super) async fn follow(about: Arc<NodeShared>, handle: Handle<NodeEdge>) {
+pub(super) async fn follow(about: Arc<NodeShared>, handle: Handle<NodeDelegate>) {
     let mut share = Share(Arc::clone(&about.capacity), 0);
     let (mut moves, mut is_full) = (about.moves.clone(), about.capacity.is_full.subscribe());
     drop(about);

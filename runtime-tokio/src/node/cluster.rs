@@ -31,7 +31,7 @@ use quorate_store::membership::State;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::{Node, NodeEdge};
+use super::{Node, NodeDelegate};
 use crate::host::delegate::Actions;
 use crate::host::handle::{Handle, Stopped};
 use crate::task;
@@ -52,7 +52,7 @@ use external::External;
 pub use external::{ExternalStatus, Responder, Transport};
 pub use quorate_cluster::cluster::{
     ClusterId, Condition, Error, ForeignPeer, Halt, Health, InvalidState, Levels, LocalState,
-    MemberStatus, Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status,
+    MemberRole, MemberStatus, Reach, Read, Request, Role, State as RegistrySnapshot, Status,
     SuspensionState, WatchEnd, WatchUpdate, first_revision_after_restore,
 };
 pub use quorate_cluster::log::{Repair, Stranded, TimingBounds};
@@ -78,7 +78,7 @@ const ACK_BATCH: usize = quorate_cluster::cluster::WINDOW / 4;
 /// A client for the cluster of a [`Node`]. Clones refer to the same cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    handle: Handle<NodeEdge>,
+    handle: Handle<NodeDelegate>,
     pub(super) me: NodeId,
     timeout: Duration,
     is_adaptive: bool,
@@ -179,12 +179,12 @@ impl Cluster {
             external.submit(|it| (it.enqueue(request, timeout_ms(0), sender), it.gathered()))?;
             return Ok(receiver);
         }
-        let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
-            let timeout_ms = timeout_ms(edge.requests().slack_ms);
-            let ticket = edge.requests().enqueue(request, timeout_ms, sender);
-            edge.trace_request(ticket, context);
+        let enqueue = move |delegate: &mut NodeDelegate, _: &mut Actions<'_, _>| {
+            let timeout_ms = timeout_ms(delegate.requests().slack_ms);
+            let ticket = delegate.requests().enqueue(request, timeout_ms, sender);
+            delegate.trace_request(ticket, context);
         };
-        self.handle.tell_edge(enqueue).await?;
+        self.handle.tell_delegate(enqueue).await?;
         Ok(receiver)
     }
 
@@ -196,9 +196,10 @@ impl Cluster {
     pub async fn init(&self) -> Result<ClusterId, ClusterError> {
         self.require_own()?;
         let (sender, receiver) = oneshot::channel();
-        let init =
-            move |edge: &mut NodeEdge, actions: &mut Actions<'_, _>| edge.init(sender, actions);
-        self.handle.tell_edge(init).await?;
+        let init = move |delegate: &mut NodeDelegate, actions: &mut Actions<'_, _>| {
+            delegate.init(sender, actions)
+        };
+        self.handle.tell_delegate(init).await?;
         receiver.await.map_err(|_| ClusterError::Stopped)??;
         self.status().await?.cluster.ok_or(ClusterError::Refused(Error::NoCluster))
     }
@@ -211,7 +212,7 @@ impl Cluster {
     ///
     /// Returns the cluster's error, such as [`Error::WrongSeat`] if the node does not support the
     /// cluster's feature level.
-    pub async fn add(&self, node: NodeId, seat: Seat) -> Result<(), ClusterError> {
+    pub async fn add(&self, node: NodeId, seat: MemberRole) -> Result<(), ClusterError> {
         let deadline = Instant::now() + self.timeout;
         loop {
             let timeout = deadline.saturating_duration_since(Instant::now()).max(ADD_RETRY_DELAY);
@@ -265,10 +266,10 @@ impl Cluster {
         let (sender, receiver) = oneshot::channel();
         self.require_own()?;
         let without = without.into_iter().collect();
-        let recover = move |edge: &mut NodeEdge, actions: &mut Actions<'_, _>| {
-            edge.recover(without, sender, actions);
+        let recover = move |delegate: &mut NodeDelegate, actions: &mut Actions<'_, _>| {
+            delegate.recover(without, sender, actions);
         };
-        self.handle.tell_edge(recover).await?;
+        self.handle.tell_delegate(recover).await?;
         receiver.await.map_err(|_| ClusterError::Stopped)??;
         self.status().await?.cluster.ok_or(ClusterError::Refused(Error::NoCluster))
     }
@@ -324,9 +325,9 @@ impl Cluster {
             Some(external) => external.submit(|requests| (requests.life(), None)),
             None => {
                 let cluster = self.status().await?.cluster;
-                let life = self.handle.with_edge(move |edge, _| {
-                    edge.requests().note_restored(cluster);
-                    edge.requests().life()
+                let life = self.handle.with_delegate(move |delegate, _| {
+                    delegate.requests().note_restored(cluster);
+                    delegate.requests().life()
                 });
                 Ok(life.await?)
             }
@@ -362,7 +363,8 @@ pub(super) fn cut_off_voters(machine: &Machine) -> Vec<NodeId> {
         member.is_some_and(|member| matches!(member.state, State::Removed | State::Forked))
     };
     let voters = machine.cluster().status().members.into_iter();
-    let voters = voters.filter(|member| member.seat != Seat::Learner).map(|member| member.node);
+    let voters =
+        voters.filter(|member| member.seat != MemberRole::Learner).map(|member| member.node);
     voters.filter(is_out).collect()
 }
 
@@ -384,14 +386,14 @@ impl ClusterWatch {
     pub async fn next(&mut self) -> Result<WatchUpdate, ClusterError> {
         if self.taken >= ACK_BATCH || (self.taken > 0 && self.updates.is_empty()) {
             let (watch, count) = (self.watch, self.taken);
-            let taken = move |_: &mut NodeEdge, actions: &mut Actions<'_, _>| {
+            let taken = move |_: &mut NodeDelegate, actions: &mut Actions<'_, _>| {
                 actions.command(super::requests::taken(watch, count));
             };
             match &self.cluster.external {
                 Some(external) => {
                     external.submit(|_| ((), Some(Command::Taken { watch, count })))?;
                 }
-                None => self.cluster.handle.tell_edge(taken).await?,
+                None => self.cluster.handle.tell_delegate(taken).await?,
             }
             // Reset only after the await: if the future is dropped earlier, no acknowledgement was
             // sent.
@@ -410,8 +412,9 @@ impl Drop for ClusterWatch {
             drop(external.submit(|requests| ((), requests.unwatch(watch))));
         } else if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(runtime.spawn(task::boxed(async move {
-                let end =
-                    handle.tell_edge(move |edge, actions| edge.unwatch_cluster(watch, actions));
+                let end = handle.tell_delegate(move |delegate, actions| {
+                    delegate.unwatch_cluster(watch, actions)
+                });
                 // Ignore the error: a stopped node has no watches.
                 let _ = end.await;
             })));

@@ -173,7 +173,7 @@ pub struct DataDir {
     /// Whether the journal may have been rolled back or lost.
     pub old_journal: OldJournal,
     /// The blob store.
-    pub shelf: Option<BlobStore>,
+    pub blob_store: Option<BlobStore>,
 }
 
 impl DataDir {
@@ -268,7 +268,7 @@ impl DataDir {
         }
         let suspect = instance.is_suspect();
         let blob_store = Some(open_blob_store(path)?);
-        Ok(DataDir { seed, storage, journal, suspect, old_journal, shelf: blob_store })
+        Ok(DataDir { seed, storage, journal, suspect, old_journal, blob_store })
     }
 
     /// Creates a data directory at `path`. The key is written last, so a directory with a key is
@@ -293,7 +293,7 @@ impl DataDir {
         trust_log(path)?;
         key()?;
         let blob_store = Some(open_blob_store(path)?);
-        Ok(DataDir { seed, storage, journal, suspect: false, old_journal, shelf: blob_store })
+        Ok(DataDir { seed, storage, journal, suspect: false, old_journal, blob_store })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The node's edge. It turns the state machine's events into responses for callers, reads of the
+//! The node's delegate. It turns the state machine's events into responses for callers, reads of the
 //! record log, dials, watch updates and log messages.
 
 mod traces;
@@ -28,7 +28,7 @@ use super::requests::{self, FollowUp, Requests};
 use crate::disk::journal::Monitor;
 use crate::disk::snapshot_files::SnapshotFiles;
 use crate::disk::storage::Corrupted;
-use crate::host::delegate::{Actions, Edge, Recall, SnapshotWriter};
+use crate::host::delegate::{Actions, Delegate, Recall, SnapshotWriter};
 use crate::host::observer::Observer;
 use crate::net::frame::{Codec, Lane};
 use crate::net::interfaces::is_local;
@@ -100,7 +100,7 @@ type JoinAnswer = oneshot::Sender<Result<Hash, JoinError>>;
 
 /// The application callbacks for the [`Node`] state machine. Created and used by [`crate::Node`].
 #[derive(Debug, Default)]
-pub struct NodeEdge {
+pub struct NodeDelegate {
     next_ticket: u64,
     writes: SortedMap<u64, WriteAnswer>,
     joins: SortedMap<u64, JoinAnswer>,
@@ -135,24 +135,31 @@ pub struct NodeEdge {
     traces: Option<Box<Traces>>,
 }
 
-impl NodeEdge {
-    /// Creates the edge. `old_journal` and `suspect` indicate whether the journal and the record
+impl NodeDelegate {
+    /// Creates the delegate. `old_journal` and `suspect` indicate whether the journal and the record
     /// log may have been rolled back. Blobs in `blob_store` are served to peers.
     pub(super) fn new(
         old_journal: OldJournal,
         suspect: Arc<watch::Sender<bool>>,
         blob_store: Option<Arc<BlobStore>>,
-    ) -> NodeEdge {
+    ) -> NodeDelegate {
         let contents = BlobReaders { blob_store, ..BlobReaders::default() };
         let traces = trace::tracer().map(|tracer| Box::new(Traces::new(tracer)));
         let snapshot_files = SnapshotFiles::new(old_journal.journal_dir());
-        NodeEdge { old_journal, snapshot_files, suspect, contents, traces, ..NodeEdge::default() }
+        NodeDelegate {
+            old_journal,
+            snapshot_files,
+            suspect,
+            contents,
+            traces,
+            ..NodeDelegate::default()
+        }
     }
 
-    /// Makes the edge report replay progress for a log of `records` records.
-    pub(super) fn with_progress(self, progress: Progress, records: u64) -> NodeEdge {
+    /// Makes the delegate report replay progress for a log of `records` records.
+    pub(super) fn with_progress(self, progress: Progress, records: u64) -> NodeDelegate {
         progress.set_total(records);
-        NodeEdge { progress, ..self }
+        NodeDelegate { progress, ..self }
     }
 
     /// Subscribes to whether reads must wait for the node to catch up with a mirror.
@@ -392,7 +399,7 @@ impl NodeEdge {
     }
 }
 
-impl Edge for NodeEdge {
+impl Delegate for NodeDelegate {
     type Machine = Node;
 
     fn event(&mut self, event: Event, actions: &mut Actions<'_, Node>) {

@@ -32,14 +32,14 @@ impl Node {
     pub async fn versioned_snapshot(&self) -> Result<Option<VersionedSnapshot>, NodeError> {
         self.caught_up().await?;
         let node = self.clone();
-        let query = self.handle.query(move |machine, edge| {
+        let query = self.handle.query(move |machine, delegate| {
             let store = machine.store()?;
             let (dag, chains) = (store.dag().clone(), Arc::new(store.chains().clone()));
             let undecrypted = store.sealing().map_or(0, |it| it.sealed + it.opening);
             Some(VersionedSnapshot {
                 snapshot: Snapshot { node, dag, chains, keyring: Arc::clone(store.keyring()) },
                 store: store.id(),
-                version: edge.moves(),
+                version: delegate.moves(),
                 is_complete: machine.reads_all() && undecrypted == 0,
             })
         });

@@ -20,7 +20,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cluster::ClusterError;
-use super::{Node, NodeEdge, NodeError};
+use super::{Node, NodeDelegate, NodeError};
 use crate::host::delegate::Actions;
 use crate::net::relay::Members;
 
@@ -162,7 +162,9 @@ impl Node {
             return Err(NodeError::OtherGuest { guest, me: self.id() });
         }
         let (sender, receiver) = oneshot::channel();
-        self.handle.with_edge(move |edge, actions| edge.join(ticket, sender, actions)).await?;
+        self.handle
+            .with_delegate(move |delegate, actions| delegate.join(ticket, sender, actions))
+            .await?;
         Ok(receiver.await.map_err(|_| NodeError::Stopped)??)
     }
 
@@ -172,7 +174,7 @@ impl Node {
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn keep_link(&self, address: String) -> Result<(), NodeError> {
-        Ok(self.handle.with_edge(move |_, actions| actions.dial(address, None)).await?)
+        Ok(self.handle.with_delegate(move |_, actions| actions.dial(address, None)).await?)
     }
 
     /// Returns whether this is a large mesh, in which each member connects to only a few
@@ -322,7 +324,7 @@ impl Node {
         limit: Duration,
     ) -> Result<Vec<Synced>, NodeError> {
         let until = Instant::now() + limit;
-        let synced = self.handle.with_edge(|edge, _| edge.synced()).await?;
+        let synced = self.handle.with_delegate(|delegate, _| delegate.synced()).await?;
         let mut before = self.same_counts(peer).await?;
         if before.is_empty() && self.wait_for_first_sync(&synced, limit.min(REACH_TIMEOUT)).await? {
             // These peers connected after the request, so all their completed syncs count.
@@ -429,7 +431,7 @@ impl Node {
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn found_at(&self, address: String) -> Result<(), NodeError> {
         let me = self.id();
-        Ok(self.handle.with_edge(move |_, actions| actions.dial_found(address, me)).await?)
+        Ok(self.handle.with_delegate(move |_, actions| actions.dial_found(address, me)).await?)
     }
 
     /// Disconnects `peer` and refuses links to it until this is called again with `false`. Use it
@@ -439,11 +441,11 @@ impl Node {
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn block(&self, peer: NodeId, block: bool) -> Result<(), NodeError> {
-        let act = move |edge: &mut super::NodeEdge,
+        let act = move |delegate: &mut super::NodeDelegate,
                         actions: &mut crate::host::delegate::Actions<'_, _>| {
-            edge.block(peer, block, actions);
+            delegate.block(peer, block, actions);
         };
-        Ok(self.handle.with_edge(act).await?)
+        Ok(self.handle.with_delegate(act).await?)
     }
 
     /// Lifts the write fence and resumes participation in the cluster, although the disk may have
@@ -475,7 +477,7 @@ impl Node {
     /// Returns whether a peer has returned an entry of this node that was missing from its trusted
     /// log.
     pub(crate) async fn was_rolled_back(&self) -> Result<bool, NodeError> {
-        Ok(self.handle.with_edge(|edge, _| edge.rolled_back).await?)
+        Ok(self.handle.with_delegate(|delegate, _| delegate.rolled_back).await?)
     }
 
     /// Waits until this node may write, which is when it has established, as far as possible, its
@@ -485,7 +487,7 @@ impl Node {
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn writable(&self) -> Result<(), NodeError> {
-        let synced = self.handle.with_edge(|edge, _| edge.synced()).await?;
+        let synced = self.handle.with_delegate(|delegate, _| delegate.synced()).await?;
         loop {
             let mut rung = std::pin::pin!(synced.notified());
             rung.as_mut().enable();
@@ -531,10 +533,10 @@ impl Members for Node {
 
     async fn dial(&self, node: NodeId, address: String) {
         let me = self.id();
-        let dial = move |_: &mut NodeEdge, actions: &mut Actions<'_, Machine>| {
+        let dial = move |_: &mut NodeDelegate, actions: &mut Actions<'_, Machine>| {
             actions.dial_hearsay(address, node, me);
         };
-        let _ = self.handle.with_edge(dial).await;
+        let _ = self.handle.with_delegate(dial).await;
     }
 }
 

@@ -25,7 +25,7 @@ use super::data_dir::OldJournal;
 use super::delegate::entry_of;
 use super::keys::SharedKeys;
 use super::reader::SnapshotCache;
-use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared, RunningNode};
+use super::{Node, NodeCodec, NodeDelegate, NodeError, NodeShared, RunningNode};
 use crate::disk::storage::Storage;
 use crate::host::handle::Stopped;
 use crate::host::{self, Settings, Setup};
@@ -69,16 +69,16 @@ impl Node {
         let mut machine = Machine::new(config);
         let suspect = Arc::default();
         machine.keep_only();
-        let edge = NodeEdge::new(
+        let delegate = NodeDelegate::new(
             OldJournal::default(),
             Arc::clone(&suspect),
             Some(Arc::clone(&blob_store)),
         );
-        let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
+        let (catching_up, moves) = (delegate.catching_up(), delegate.subscribe_changes());
         let probe = storage.probe();
         let setup = Setup {
             machine,
-            edge,
+            delegate,
             net,
             rooms,
             codec: NodeCodec,
@@ -301,7 +301,9 @@ impl Node {
     ) -> Result<Vec<Option<Bytes>>, NodeError> {
         let (sender, receiver) = oneshot::channel();
         self.handle
-            .with_edge(move |_, actions| actions.load(positions, |found| drop(sender.send(found))))
+            .with_delegate(move |_, actions| {
+                actions.load(positions, |found| drop(sender.send(found)))
+            })
             .await?;
         receiver.await.map_err(|_| NodeError::Stopped)
     }

@@ -81,7 +81,7 @@ use crate::trace::{self, Span};
 use address::Addresses;
 
 pub use codec::NodeCodec;
-pub use delegate::NodeEdge;
+pub use delegate::NodeDelegate;
 pub use mesh::Synced;
 pub use progress::Progress;
 pub(crate) use start::SharedListener;
@@ -90,7 +90,7 @@ pub use start::{DEFAULT_PORT, Options, RunningNode};
 /// A handle to a running node. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct Node {
-    pub(crate) handle: Handle<NodeEdge>,
+    pub(crate) handle: Handle<NodeDelegate>,
     about: Arc<NodeShared>,
 }
 
@@ -268,7 +268,7 @@ impl Node {
 
     /// Returns the node's blob store, or `None` if it cannot store blobs.
     #[must_use]
-    pub fn shelf(&self) -> Option<Arc<BlobStore>> {
+    pub fn blob_store(&self) -> Option<Arc<BlobStore>> {
         self.about.blob_store.clone()
     }
 
@@ -406,7 +406,9 @@ impl Node {
         let span = trace::child("store write");
         let context = span.as_ref().map(Span::context);
         self.handle
-            .with_edge(move |edge, actions| edge.write(changes, context, sender, actions))
+            .with_delegate(move |delegate, actions| {
+                delegate.write(changes, context, sender, actions)
+            })
             .await?;
         Ok(async {
             let result = receiver.await.map_err(|_| NodeError::Stopped)?;

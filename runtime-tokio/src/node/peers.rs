@@ -6,7 +6,7 @@ use quorate_machine::NodeId;
 
 use crate::Node;
 use crate::net::streams::{Stream, Streams};
-use crate::node::cluster::Seat;
+use crate::node::cluster::MemberRole;
 
 /// Opens a stream to the endpoint `room` of `peer`.
 pub async fn open(node: &Node, streams: &Streams, peer: NodeId, room: &str) -> io::Result<Stream> {
@@ -20,5 +20,5 @@ pub async fn open(node: &Node, streams: &Streams, peer: NodeId, room: &str) -> i
 pub async fn may_run_commands(node: &Node, peer: NodeId) -> bool {
     let status = node.cluster().status().await;
     let members = status.map_or_default(|status| status.members);
-    members.iter().any(|member| member.node == peer && member.seat != Seat::Witness)
+    members.iter().any(|member| member.node == peer && member.seat != MemberRole::Witness)
 }

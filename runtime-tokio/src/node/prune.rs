@@ -46,7 +46,9 @@ impl Node {
     ) -> Result<Plan, NodeError> {
         let (sender, receiver) = oneshot::channel();
         let params = (older_than_ms, absent_after_ms, done);
-        self.handle.with_edge(move |edge, actions| edge.prune(params, sender, actions)).await?;
+        self.handle
+            .with_delegate(move |delegate, actions| delegate.prune(params, sender, actions))
+            .await?;
         Ok(receiver.await.map_err(|_| NodeError::Stopped)??)
     }
 
@@ -58,7 +60,7 @@ impl Node {
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn pruned(&self, limit: Duration) -> Result<Proposal, NodeError> {
         let until = Instant::now() + limit;
-        let bell = self.handle.with_edge(|edge, _| edge.pruned()).await?;
+        let bell = self.handle.with_delegate(|delegate, _| delegate.pruned()).await?;
         loop {
             let mut rung = std::pin::pin!(bell.notified());
             rung.as_mut().enable();

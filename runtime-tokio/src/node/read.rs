@@ -262,7 +262,9 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         let to_load = positions.clone();
         self.handle
-            .with_edge(move |_, actions| actions.load(to_load, |found| drop(sender.send(found))))
+            .with_delegate(move |_, actions| {
+                actions.load(to_load, |found| drop(sender.send(found)))
+            })
             .await?;
         let found = receiver.await.map_err(|_| NodeError::Stopped)?;
         let read = |(position, found): (u64, Option<Bytes>)| {

@@ -182,8 +182,8 @@ impl SharedSnapshot {
             let (dag, chains) = (store.dag().clone(), store.chains().clone());
             (store.id(), dag, chains, Arc::clone(store.keyring()))
         };
-        let query = node.handle.query(move |machine, edge| {
-            (edge.moves(), machine.reads_all(), machine.store().map(parts))
+        let query = node.handle.query(move |machine, delegate| {
+            (delegate.moves(), machine.reads_all(), machine.store().map(parts))
         });
         let (number, reads_all, parts) = query.await?;
         let (store, dag, chains, keyring) = parts.unwrap_or_default();

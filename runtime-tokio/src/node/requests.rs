@@ -45,7 +45,7 @@ impl ClusterView {
     }
 }
 
-/// The part of a node's edge that handles the cluster.
+/// The part of a node's delegate that handles the cluster.
 #[derive(Debug)]
 pub(super) struct Requests {
     next_ticket: u64,
@@ -216,7 +216,7 @@ impl Requests {
             Event::HealthChanged(health) => self.update_view(|life| life.health = health),
             Event::Joined(cluster) => self.update_view(|life| life.cluster = Some(cluster)),
             Event::Left(_) => self.update_view(|life| life.cluster = None),
-            // Callers learn of these states from the errors of their requests. The edge handles
+            // Callers learn of these states from the errors of their requests. The delegate handles
             // `Encode` and `FileJob`.
             Event::Halted(_)
             | Event::Unsupported(_)

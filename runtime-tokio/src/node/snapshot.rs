@@ -52,7 +52,9 @@ impl Node {
     /// Returns [`NodeError::Load`] if the snapshot is rejected. Nothing was changed in that case.
     pub async fn load_part(&self, part: Part) -> Result<(u64, u64), NodeError> {
         let (sender, receiver) = oneshot::channel();
-        self.handle.with_edge(move |edge, actions| edge.load(part, sender, actions)).await?;
+        self.handle
+            .with_delegate(move |delegate, actions| delegate.load(part, sender, actions))
+            .await?;
         Ok(receiver.await.map_err(|_| NodeError::Stopped)??)
     }
 }

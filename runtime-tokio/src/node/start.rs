@@ -23,7 +23,7 @@ use super::keys::SharedKeys;
 use super::progress::Progress;
 use super::reader::SnapshotCache;
 use super::recorder::RecorderSettings;
-use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared};
+use super::{Node, NodeCodec, NodeDelegate, NodeError, NodeShared};
 use crate::host::handle::Handle;
 use crate::host::{self, HostError, Running, Settings, Setup, Starting};
 use crate::net::Liveness;
@@ -123,7 +123,7 @@ impl SharedListener {
 /// The running tasks of a node. Dropping this value stops the node asynchronously.
 #[derive(Debug)]
 pub struct RunningNode {
-    pub(super) running: Running<NodeEdge>,
+    pub(super) running: Running<NodeDelegate>,
     /// The task that keeps the advertised address up to date.
     pub(super) _follower: Option<AbortOnDropHandle<()>>,
     /// The task that relays connections for peers and handles this node's own relayed connections.
@@ -247,7 +247,7 @@ impl Node {
         room: Option<SharedListener>,
         recorder: Option<RecorderSettings>,
     ) -> Result<(Node, RunningNode), NodeError> {
-        let DataDir { seed, storage, journal, suspect, old_journal, shelf: blob_store } = data;
+        let DataDir { seed, storage, journal, suspect, old_journal, blob_store } = data;
         let Options { net, rooms, listen, advertise, peers, .. } = options;
         let Options { keep_history, keeping: blob_retention, mut settings, cluster, .. } = options;
         let alone = listen.is_none() && peers.is_empty() && room.is_none();
@@ -276,9 +276,9 @@ impl Node {
         if room.is_some() {
             settings.keepalive = settings.keepalive.max(ROOM_KEEPALIVE);
         }
-        let edge = NodeEdge::new(old_journal, Arc::clone(&suspicion), blob_store.clone());
-        let edge = edge.with_progress(progress, storage.next_position());
-        let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
+        let delegate = NodeDelegate::new(old_journal, Arc::clone(&suspicion), blob_store.clone());
+        let delegate = delegate.with_progress(progress, storage.next_position());
+        let (catching_up, moves) = (delegate.catching_up(), delegate.subscribe_changes());
         let identity = keys.tls.clone();
         // A node that shares a listener also relies on the relay service of the listener's owner.
         let dialler = || dialler(outside.clone(), identity.clone(), rooms.clone(), &settings);
@@ -287,7 +287,7 @@ impl Node {
         let dir = storage.keys().map(|(_, dir)| dir);
         let setup = Setup {
             machine,
-            edge,
+            delegate,
             net,
             rooms,
             codec: NodeCodec,
@@ -344,7 +344,7 @@ impl Node {
     /// Spawns the tasks that follow the store's changes to track its index size and its blobs.
     fn spawn_store_tasks(&self) {
         task::spawn(capacity::follow(Arc::clone(&self.about), self.handle.clone()));
-        if let Some(blob_store) = self.shelf() {
+        if let Some(blob_store) = self.blob_store() {
             let retention = self.blob_retention();
             let moves = self.about.moves.clone();
             task::spawn(reconcile_blobs(self.clone(), blob_store, retention, moves));
@@ -419,7 +419,7 @@ fn follow_address<N: Net>(
     everywhere: Option<(N, String)>,
     room: Option<SharedListener>,
     addresses: &Arc<Addresses>,
-    handle: &Handle<NodeEdge>,
+    handle: &Handle<NodeDelegate>,
 ) -> Option<AbortOnDropHandle<()>> {
     let (addresses, handle) = (Arc::clone(addresses), handle.clone());
     let follower = match (everywhere, room) {
@@ -433,16 +433,17 @@ fn follow_address<N: Net>(
 }
 
 /// Returns how many corrupt records were found while the log was replayed.
-async fn corrupt_records(handle: &Handle<NodeEdge>) -> Result<u64, NodeError> {
-    let lost =
-        |machine: &Machine, edge: &mut NodeEdge| edge.corruptions().max(machine.status().damaged);
+async fn corrupt_records(handle: &Handle<NodeDelegate>) -> Result<u64, NodeError> {
+    let lost = |machine: &Machine, delegate: &mut NodeDelegate| {
+        delegate.corruptions().max(machine.status().damaged)
+    };
     Ok(handle.query(lost).await?)
 }
 
 /// Waits until the encrypted entries that precede their key in the log have been decrypted, so that
 /// everything readable before a restart is readable after it.
-async fn wait_for_decryption(handle: &Handle<NodeEdge>) -> Result<(), NodeError> {
-    let bell = handle.with_edge(|edge, _| edge.synced()).await?;
+async fn wait_for_decryption(handle: &Handle<NodeDelegate>) -> Result<(), NodeError> {
+    let bell = handle.with_delegate(|delegate, _| delegate.synced()).await?;
     loop {
         let mut rung = std::pin::pin!(bell.notified());
         rung.as_mut().enable();
@@ -455,7 +456,7 @@ async fn wait_for_decryption(handle: &Handle<NodeEdge>) -> Result<(), NodeError>
 
 /// Sends the initial commands to a newly started node.
 async fn begin(
-    handle: &Handle<NodeEdge>,
+    handle: &Handle<NodeDelegate>,
     (suspect, suspicion): (bool, &watch::Sender<bool>),
     alone: bool,
     peers: Vec<String>,
@@ -470,12 +471,12 @@ async fn begin(
         // An offline node will never have peers, so it must not wait for them.
         handle.command(Command::TrustDisk).await?;
     }
-    let dial = move |_: &mut NodeEdge,
+    let dial = move |_: &mut NodeDelegate,
                      actions: &mut crate::host::delegate::Actions<'_, Machine>| {
         peers.into_iter().for_each(|addr| actions.dial(addr, None));
     };
     if !alone {
-        handle.with_edge(dial).await?;
+        handle.with_delegate(dial).await?;
     }
     Ok(())
 }

@@ -159,11 +159,11 @@ impl Node {
     }
 
     async fn collect_status(&self) -> Result<(Status, Option<Store>), NodeError> {
-        let read = |machine: &core::Node, edge: &mut super::NodeEdge| {
+        let read = |machine: &core::Node, delegate: &mut super::NodeDelegate| {
             let cluster = machine.cluster();
             let (in_cluster, voters) = (cluster.id().is_some(), voters(&cluster.status()));
             let of_cluster = (cluster.stands_aside(), in_cluster, voters, cut_off_voters(machine));
-            (machine.store().cloned(), machine.status(), edge.corruptions(), of_cluster)
+            (machine.store().cloned(), machine.status(), delegate.corruptions(), of_cluster)
         };
         let (store, node, corrupted, of_cluster) = self.handle.query(read).await?;
         let (stands_aside, in_cluster, (voters, voters_away), cut_off) = of_cluster;
@@ -265,7 +265,8 @@ impl Node {
 
 /// Returns the total and reachable numbers of voters, and the unreachable voters.
 fn voters(cluster: &cluster::Status) -> ((usize, usize), Vec<NodeId>) {
-    let voters = cluster.members.iter().filter(|member| member.seat != cluster::Seat::Learner);
+    let voters =
+        cluster.members.iter().filter(|member| member.seat != cluster::MemberRole::Learner);
     let away = voters.clone().filter(|voter| !voter.reachable).map(|voter| voter.node);
     let (all, away) = (voters.count(), away.collect::<Vec<NodeId>>());
     ((all, all - away.len()), away)

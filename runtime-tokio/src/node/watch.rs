@@ -53,7 +53,8 @@ pub enum WatchError {
 impl Watcher {
     pub(super) async fn begin(node: Node, pattern: Pattern) -> Result<Watcher, NodeError> {
         node.caught_up().await?;
-        let begin = node.handle.with_edge(move |edge, actions| edge.watch(pattern, actions));
+        let begin =
+            node.handle.with_delegate(move |delegate, actions| delegate.watch(pattern, actions));
         let (watch, updates) = begin.await?;
         Ok(Watcher { node, watch, updates, taken: 0 })
     }
@@ -123,7 +124,8 @@ impl Drop for Watcher {
         let (handle, watch) = (self.node.handle.clone(), self.watch);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(runtime.spawn(task::boxed(async move {
-                let end = handle.with_edge(move |edge, actions| edge.unwatch(watch, actions));
+                let end =
+                    handle.with_delegate(move |delegate, actions| delegate.unwatch(watch, actions));
                 // Ignore the error: a stopped node has no watches.
                 let _ = end.await;
             })));

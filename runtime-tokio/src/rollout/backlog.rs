@@ -10,7 +10,7 @@ use quorate_machine::sorted::SortedSet;
 use quorate_quorum::Command;
 use tokio::sync::Mutex;
 
-use super::host::RolloutEdge;
+use super::host::RolloutDelegate;
 use crate::host::handle::{Handle, Stopped};
 
 /// A kind of transport.
@@ -23,14 +23,14 @@ pub(super) enum Transport {
 /// The set of transports that still have a backlog. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct BacklogTracker {
-    handle: Handle<RolloutEdge>,
+    handle: Handle<RolloutDelegate>,
     more: Arc<Mutex<SortedSet<Transport>>>,
 }
 
 impl BacklogTracker {
     /// Creates the tracker for a newly started state machine. None of `carriers` has caught up yet.
     pub(super) fn of(
-        handle: Handle<RolloutEdge>,
+        handle: Handle<RolloutDelegate>,
         carriers: impl IntoIterator<Item = Transport>,
     ) -> BacklogTracker {
         BacklogTracker { handle, more: Arc::new(Mutex::new(carriers.into_iter().collect())) }

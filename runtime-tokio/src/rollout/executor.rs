@@ -33,7 +33,7 @@ use tracing::warn;
 
 use super::artifact::{ArtifactError, Depot};
 use super::command::{self, MARK, Ran};
-use super::host::{Job, RolloutEdge};
+use super::host::{Job, RolloutDelegate};
 use super::http;
 use super::settings::{Settings, Source};
 use crate::host::handle::{Handle, Stopped};
@@ -56,7 +56,7 @@ pub(super) struct Executor {
     pub(super) settings: Arc<Settings>,
     pub(super) depot: Depot,
     pub(super) dir: PathBuf,
-    pub(super) handle: Handle<RolloutEdge>,
+    pub(super) handle: Handle<RolloutDelegate>,
     pub(super) stop: CancellationToken,
 }
 

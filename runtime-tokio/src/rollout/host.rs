@@ -14,7 +14,7 @@ use quorate_quorum::{Certificate, Event, Outcome, Quorum, Record};
 use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
 
-use crate::host::delegate::{Actions, Edge};
+use crate::host::delegate::{Actions, Delegate};
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 
 /// Number of events by which a slow subscriber can lag before it misses some.
@@ -79,7 +79,7 @@ pub enum RolloutEvent {
 
 /// The adapter between the rollout state machine and the tasks that perform its I/O.
 #[derive(Debug)]
-pub struct RolloutEdge {
+pub struct RolloutDelegate {
     jobs: watch::Sender<Option<Job>>,
     reports: watch::Sender<Option<Publication>>,
     happenings: broadcast::Sender<RolloutEvent>,
@@ -91,7 +91,7 @@ pub struct RolloutEdge {
     unnecessary: Vec<u64>,
 }
 
-/// The receiving ends of a `RolloutEdge`.
+/// The receiving ends of a `RolloutDelegate`.
 #[derive(Debug)]
 pub(super) struct RolloutReceivers {
     pub(super) jobs: watch::Receiver<Option<Job>>,
@@ -100,14 +100,14 @@ pub(super) struct RolloutReceivers {
     pub(super) ask_again: watch::Receiver<u64>,
 }
 
-impl RolloutEdge {
-    pub(super) fn new() -> (RolloutEdge, RolloutReceivers) {
+impl RolloutDelegate {
+    pub(super) fn new() -> (RolloutDelegate, RolloutReceivers) {
         let (give_jobs, jobs) = watch::channel(None);
         let (give_reports, reports) = watch::channel(None);
         let (happenings, _) = broadcast::channel(MAX_BEHIND);
         let (give_again, ask_again) = watch::channel(0);
         let ends = RolloutReceivers { jobs, reports, happenings: happenings.clone(), ask_again };
-        let edge = RolloutEdge {
+        let delegate = RolloutDelegate {
             jobs: give_jobs,
             reports: give_reports,
             happenings,
@@ -115,7 +115,7 @@ impl RolloutEdge {
             records: Vec::new(),
             unnecessary: Vec::new(),
         };
-        (edge, ends)
+        (delegate, ends)
     }
 
     fn happened(&self, happening: RolloutEvent) {
@@ -124,7 +124,7 @@ impl RolloutEdge {
     }
 }
 
-impl Edge for RolloutEdge {
+impl Delegate for RolloutDelegate {
     type Machine = Quorum;
 
     fn event(&mut self, event: Event, _: &mut Actions<'_, Quorum>) {

@@ -71,7 +71,7 @@ use crate::task;
 use artifact::{ArtifactError, Depot};
 use backlog::{BacklogTracker, Transport};
 use executor::Executor;
-use host::{RolloutCodec, RolloutEdge, RolloutEvent, RolloutReceivers};
+use host::{RolloutCodec, RolloutDelegate, RolloutEvent, RolloutReceivers};
 use publisher::publish_to_store;
 use relay::{Pool, RelayStatus};
 use relays::{MAX_INCOMING, Relays, followed};
@@ -84,7 +84,7 @@ pub const DIR: &str = "rollout";
 /// A handle to a node's rollout component. Clones refer to the same component.
 #[derive(Clone, Debug)]
 pub struct Rollout {
-    handle: Handle<RolloutEdge>,
+    handle: Handle<RolloutDelegate>,
     happenings: broadcast::Sender<RolloutEvent>,
     settings: Arc<Settings>,
     dir: PathBuf,
@@ -98,8 +98,8 @@ pub struct Rollout {
 /// [`stop`](Self::stop) waits for them.
 #[derive(Debug)]
 pub struct RunningRollout {
-    running: Running<RolloutEdge>,
-    handle: Handle<RolloutEdge>,
+    running: Running<RolloutDelegate>,
+    handle: Handle<RolloutDelegate>,
     tasks: TaskTracker,
     stopping: CancellationToken,
     stop: DropGuard,
@@ -208,10 +208,10 @@ impl Rollout {
         let probes = storage.probes();
         let depot = &settings.artifact;
         let depot = Depot::open(&dir, depot.place.clone(), depot.max_bytes)?;
-        let (edge, ends) = RolloutEdge::new();
+        let (delegate, ends) = RolloutDelegate::new();
         let setup = Setup {
             machine: Quorum::new(config(&settings, node.identity())),
-            edge,
+            delegate,
             net: TokioNet,
             rooms: Rooms::default(),
             codec: RolloutCodec,
@@ -302,7 +302,7 @@ struct TransportSetup<'a> {
     node: Node,
     key: nostr::SecretKey,
     settings: &'a Settings,
-    handle: &'a Handle<RolloutEdge>,
+    handle: &'a Handle<RolloutDelegate>,
     stop: &'a CancellationToken,
 }
 

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::backlog::{BacklogTracker, Transport};
-use super::host::RolloutEdge;
+use super::host::RolloutDelegate;
 use super::publisher::{for_relays, next};
 use super::relay::{Incoming, Outcome, Pool, Published};
 use crate::host::handle::{Handle, Stopped};
@@ -32,7 +32,7 @@ pub(super) struct Relays {
     /// Changes when reports should be requested again, or when the set of maintainers may have
     /// changed.
     pub(super) ask_again: watch::Receiver<u64>,
-    pub(super) handle: Handle<RolloutEdge>,
+    pub(super) handle: Handle<RolloutDelegate>,
     pub(super) backlog: BacklogTracker,
     pub(super) stop: CancellationToken,
 }
@@ -74,7 +74,7 @@ impl Relays {
 async fn forward_events(
     pool: &Pool,
     mut incoming: mpsc::Receiver<Incoming>,
-    handle: &Handle<RolloutEdge>,
+    handle: &Handle<RolloutDelegate>,
     backlog: &BacklogTracker,
 ) -> Result<(), Stopped> {
     let mut unheard = pool.pending_backlogs();
@@ -105,7 +105,7 @@ async fn forward_events(
 }
 
 /// Returns the keys of the state machine's current maintainers.
-pub(super) async fn followed(handle: &Handle<RolloutEdge>) -> Result<Vec<PublicKey>, Stopped> {
+pub(super) async fn followed(handle: &Handle<RolloutDelegate>) -> Result<Vec<PublicKey>, Stopped> {
     let keys = handle.query(|machine, _| machine.kept().maintainers().keys().clone()).await?;
     Ok(keys.into_iter().collect())
 }

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::backlog::{BacklogTracker, Transport};
-use super::host::RolloutEdge;
+use super::host::RolloutDelegate;
 use crate::host::handle::{Handle, Stopped};
 use crate::node::mesh::Incoming;
 use crate::node::read::{Item, Keys, Value};
@@ -94,7 +94,7 @@ pub fn report_key(signed: &SignedReport) -> String {
 pub(super) struct StoreTransport {
     pub(super) node: Node,
     pub(super) network: String,
-    pub(super) handle: Handle<RolloutEdge>,
+    pub(super) handle: Handle<RolloutDelegate>,
     pub(super) backlog: BacklogTracker,
     /// The progress of catching up with the store. The transport starts with a backlog.
     pub(super) catch_up: CatchUp,

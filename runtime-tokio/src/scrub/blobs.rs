@@ -121,7 +121,7 @@ impl BlobScan {
         if let Some(fetching) = self.fetches.remove(file) {
             return self.await_fetch(file, fetching).await.map(Some);
         }
-        let blob_store = owner.node().and_then(Node::shelf);
+        let blob_store = owner.node().and_then(Node::blob_store);
         // It may have been collected, or moved to a bucket, since it was listed.
         if !blob_store
             .as_ref()
@@ -143,8 +143,8 @@ impl BlobScan {
         let references = snapshot.references().await.map_err(io::Error::other)?;
         let Some(bytes) = references.get(&content).map(|it| it.bytes) else { return Ok(None) };
         let damaged = file.to_owned();
-        let shelf = Arc::clone(&blob_store);
-        if blocking(move || set_aside(&damaged).and_then(|()| shelf.salvage(&content, bytes)))
+        let scrubbed = Arc::clone(&blob_store);
+        if blocking(move || set_aside(&damaged).and_then(|()| scrubbed.salvage(&content, bytes)))
             .await?
         {
             return Ok(Some((Repair::Done, "its list of hashes was computed again")));
@@ -192,7 +192,7 @@ impl BlobScan {
 
 /// Returns the blobs that are in `dir`, or that its owner believes to be there.
 async fn list(dir: &Path, owner: &Owner) -> io::Result<BTreeSet<Hash>> {
-    let (dir, blob_store) = (dir.to_owned(), owner.node().and_then(Node::shelf));
+    let (dir, blob_store) = (dir.to_owned(), owner.node().and_then(Node::blob_store));
     blocking(move || {
         if let Some(blob_store) = blob_store {
             return Ok(blob_store.kept().into_keys().collect());

@@ -120,7 +120,7 @@ impl NodeFiles {
             if let Some(offset) = node.probe().and_then(Probe::take_corrupt) {
                 suspects.push((self.unit(&dir, FILE_NAME), Cursor { offset, ..Cursor::default() }));
             }
-            if let Some((content, group)) = node.shelf().and_then(|it| it.take_suspect()) {
+            if let Some((content, group)) = node.blob_store().and_then(|it| it.take_suspect()) {
                 let cursor = Cursor { item: content.to_string(), offset: group.into() };
                 suspects.push((self.unit(&dir, CONTENT), cursor));
             }

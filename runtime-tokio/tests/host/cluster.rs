@@ -12,8 +12,8 @@ use quorate_core::machine::NodeId;
 use quorate_core::store::WriteError;
 use quorate_runtime_tokio::disk::journal::{Directory, Journal};
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterWatch, Compare, Error, Happened, List, Op, Read, Refusal,
-    Relation, RestoreError, Role, Seat, Subject, SuspensionState, Target, Txn, WatchUpdate,
+    Cluster, ClusterError, ClusterWatch, Compare, Error, Happened, List, MemberRole, Op, Read,
+    Refusal, Relation, RestoreError, Role, Subject, SuspensionState, Target, Txn, WatchUpdate,
     WriteOptions, first_revision_after_restore,
 };
 use quorate_runtime_tokio::node::data_dir::{DataDir, JOURNAL_DIR, trust_journal, trust_log};
@@ -84,7 +84,7 @@ async fn cluster(n: usize) -> Vec<Member> {
     }
     members[0].cluster().init().await.unwrap();
     for member in &members[1..] {
-        hung(members[0].cluster().add(member.id(), Seat::Voter)).await.unwrap();
+        hung(members[0].cluster().add(member.id(), MemberRole::Voter)).await.unwrap();
     }
     members
 }
@@ -315,7 +315,7 @@ async fn clients_of_a_witness_can_wait_for_locks() {
     let witness = Member::new().await;
     let ticket = members[0].node.invite(witness.id()).await.unwrap();
     witness.node.join(ticket).await.unwrap();
-    hung(members[0].cluster().add(witness.id(), Seat::Witness)).await.unwrap();
+    hung(members[0].cluster().add(witness.id(), MemberRole::Witness)).await.unwrap();
     members.push(witness);
     let [ada, witness] = [0, 1].map(|n| members[n].cluster());
     let guard = hung(ada.lock("l", TTL, HUNG)).await.unwrap();
@@ -398,7 +398,7 @@ async fn a_restored_voter_does_not_participate_until_it_is_added_again() {
 
     hung(one.remove(id)).await.unwrap();
     wait_for_participation(&members[2], Some(SuspensionState::Removed)).await;
-    hung(one.add(id, Seat::Voter)).await.unwrap();
+    hung(one.add(id, MemberRole::Voter)).await.unwrap();
     wait_for_participation(&members[2], None).await;
     let get = members[2].cluster();
     let (_, item) = hung(get.get("k", Read::Linearizable)).await.unwrap();

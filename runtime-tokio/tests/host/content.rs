@@ -29,7 +29,7 @@ async fn home(limit_bytes: u64) -> TestNode {
 impl TestNode {
     /// Waits until the node's blobs total exactly `bytes` bytes.
     async fn wait_for_blob_bytes(&self, bytes: u64) {
-        let blob_store = self.node.shelf().unwrap();
+        let blob_store = self.node.blob_store().unwrap();
         let wait = async {
             while blob_store.total().1 != bytes {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -98,7 +98,7 @@ async fn a_node_can_wait_until_its_blobs_are_copied() {
     let wait = || hung(ada.node.wait_for_blob_copies(None, Duration::MAX));
     // On a slow machine, the wait can end before the fetch begins.
     while wait().await.unwrap().count > 0 {}
-    assert_eq!(ben.node.shelf().unwrap().total().1, 2_000_000);
+    assert_eq!(ben.node.blob_store().unwrap().total().1, 2_000_000);
     ada.node.put(b"film", &vec![1; 3_000_000]).await.unwrap();
     let uncopied = wait().await.unwrap();
     assert_eq!((uncopied.count, uncopied.is_late), (1, false), "it exceeds the peer's limit");

@@ -22,7 +22,8 @@ async fn a_restart_restores_the_records_in_order() {
         }
         let records = node.handle.query(|toy, _| toy.records.clone()).await.unwrap();
         assert_eq!(records, all);
-        let positions = node.handle.with_edge(|edge, _| edge.positions.clone()).await.unwrap();
+        let positions =
+            node.handle.with_delegate(|delegate, _| delegate.positions.clone()).await.unwrap();
         let expected: Vec<_> =
             (0..).zip(&all).map(|(at, text)| (Lane::Store, at, text.clone())).collect();
         assert_eq!(positions, expected, "the edge should see both restored and new records");
@@ -37,7 +38,7 @@ async fn shutdown_makes_persisted_records_durable() {
     let many = (0..500).map(|n| persist(n.to_string())).collect();
     node.command(Command::Many(many)).await;
     // Requests are processed in order, so the preceding command is done when this returns.
-    node.handle.with_edge(|_, _| ()).await.unwrap();
+    node.handle.with_delegate(|_, _| ()).await.unwrap();
     node.running.stop().await.unwrap();
     let storage = Storage::open(dir.path()).unwrap();
     assert_eq!(storage.records().unwrap().count(), 500);
@@ -70,7 +71,7 @@ async fn effects_are_released_only_when_durable() {
     assert_eq!(b.event().await, Event::Received(a.id, "before".into()));
     assert!(answer_now(&mut query).await.is_none(), "the query should still be pending");
     let (seen, pending) = (
-        a.handle.with_edge(|edge, _| edge.seen.clone()).await.unwrap(),
+        a.handle.with_delegate(|delegate, _| delegate.seen.clone()).await.unwrap(),
         a.handle.metrics().await.unwrap().held,
     );
     assert!(!seen.contains(&Event::Told("held".into())));
@@ -85,7 +86,7 @@ async fn effects_are_released_only_when_durable() {
     assert_eq!(b.event().await, Event::Received(a.id, "held".into()));
     a.until(Event::Told("held".into())).await;
     assert_eq!(hung(query).await.unwrap(), ["vote"]);
-    assert_eq!(a.handle.with_edge(|edge, _| edge.logged).await.unwrap(), 1);
+    assert_eq!(a.handle.with_delegate(|delegate, _| delegate.logged).await.unwrap(), 1);
 }
 
 /// Returns the future's output if it is ready after all other tasks have had a chance to run.
@@ -126,13 +127,13 @@ async fn a_full_disk_stops_the_host_and_answers_nothing() {
 }
 
 #[tokio::test]
-async fn an_edge_reads_and_forgets_records() {
+async fn a_delegate_reads_and_forgets_records() {
     let mut node = Node::start(1, memory(), Settings::default()).await;
     for text in ["zero", "one", "two"] {
         node.command(persist(text)).await;
     }
     node.handle.query(|_, _| ()).await.unwrap();
-    node.handle.with_edge(|_, actions| actions.forget(1)).await.unwrap();
+    node.handle.with_delegate(|_, actions| actions.forget(1)).await.unwrap();
     // The deletion commits separately. It is durable once a later record is.
     node.command(persist("three")).await;
     node.handle.query(|_, _| ()).await.unwrap();
@@ -150,7 +151,7 @@ async fn an_edge_reads_and_forgets_records() {
     >| {
         actions.read(vec![2, 1, 0, 3, 99], read);
     };
-    node.handle.with_edge(load).await.unwrap();
+    node.handle.with_delegate(load).await.unwrap();
     node.until(Event::Told("two - zero three -".into())).await;
 }
 
@@ -201,7 +202,7 @@ async fn a_corrupt_tail_is_truncated_and_reported() {
     assert_eq!(node.event().await, Event::Corrupted(2));
     assert_eq!(node.event().await, Event::Started(2));
     node.command(persist("fourth record")).await;
-    let positions = node.handle.query(|_, edge| edge.positions.clone()).await.unwrap();
+    let positions = node.handle.query(|_, delegate| delegate.positions.clone()).await.unwrap();
     assert_eq!(
         positions.last(),
         Some(&(Lane::Store, 2, "fourth record".into())),
@@ -215,7 +216,7 @@ async fn a_corrupt_tail_is_truncated_and_reported() {
 #[tokio::test]
 async fn a_panic_of_the_machine_is_an_error_of_the_host() {
     let mut node = Node::start(1, memory(), Settings::default()).await;
-    let run = node.handle.with_edge(|_, _| panic!("on purpose")).await;
+    let run = node.handle.with_delegate(|_, _| panic!("on purpose")).await;
     assert!(run.is_err());
     assert!(matches!(hung(node.running.stopped()).await, Err(HostError::Panicked(_))));
 }

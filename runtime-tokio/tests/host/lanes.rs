@@ -16,7 +16,7 @@ fn emitted(text: &str) -> Event {
 }
 
 async fn emitted_so_far(node: &Node) -> Vec<String> {
-    let seen = node.handle.with_edge(|edge, _| edge.seen.clone()).await.unwrap();
+    let seen = node.handle.with_delegate(|delegate, _| delegate.seen.clone()).await.unwrap();
     let text = |event| if let Event::Told(text) = event { Some(text) } else { None };
     seen.into_iter().filter_map(text).collect()
 }
@@ -40,7 +40,7 @@ async fn each_lane_is_replayed_in_order_starting_with_the_log() {
     let records = node.handle.query(|toy, _| toy.records.clone()).await.unwrap();
     assert_eq!(records, ["a", "b", "c", "journal 0", "journal 1", "journal 2"]);
     node.command(persist("journal 3")).await;
-    let positions = node.handle.query(|_, edge| edge.positions.clone()).await.unwrap();
+    let positions = node.handle.query(|_, delegate| delegate.positions.clone()).await.unwrap();
     let expected = [
         (Lane::Store, 0, "a"),
         (Lane::Store, 1, "b"),
@@ -128,7 +128,7 @@ async fn the_journal_is_trimmed_on_request() {
     }
     let files = || std::fs::read_dir(dir.path()).unwrap().count();
     assert_eq!(files(), 3);
-    node.handle.with_edge(|_, actions| actions.trim(2)).await.unwrap();
+    node.handle.with_delegate(|_, actions| actions.trim(2)).await.unwrap();
     node.command(persist("journal: after")).await;
     node.handle.query(|_, _| ()).await.unwrap();
     node.running.stop().await.unwrap();

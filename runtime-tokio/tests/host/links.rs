@@ -171,10 +171,10 @@ async fn garbage_instead_of_a_handshake_is_hung_up_on() {
 }
 
 #[tokio::test]
-async fn a_peer_the_edge_bars_gets_no_link() {
+async fn a_peer_the_delegate_bars_gets_no_link() {
     let a = Node::start(1, memory(), listening()).await;
     let barred = identity(3).id();
-    a.handle.with_edge(move |edge, _| edge.barred = Some(barred)).await.unwrap();
+    a.handle.with_delegate(move |delegate, _| delegate.barred = Some(barred)).await.unwrap();
     let mut stream = stranger(3, &a.addr()).await;
     stream.write_all(&KEEP).await.unwrap();
     stream.flush().await.unwrap();
@@ -404,7 +404,7 @@ async fn a_second_address_of_a_linked_peer_disturbs_nothing() {
 async fn a_lost_link_is_dialled_again() {
     let (mut a, mut b) = pair().await;
     let peer = b.id;
-    a.handle.with_edge(move |_, actions| actions.disconnect(peer, "test")).await.unwrap();
+    a.handle.with_delegate(move |_, actions| actions.disconnect(peer, "test")).await.unwrap();
     assert_eq!(a.event().await, Event::Down(b.id));
     assert_eq!(a.event().await, Event::Up(b.id));
     assert_eq!(b.event().await, Event::Down(a.id));

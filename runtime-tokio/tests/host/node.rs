@@ -24,7 +24,7 @@ fn data(seed: u8) -> DataDir {
     let storage = Storage::with_backend(redb::backends::InMemoryBackend::new()).unwrap();
     let journal = Journal::with_disk(Memory::default()).unwrap();
     DataDir {
-        shelf: None,
+        blob_store: None,
         seed: [seed; 32],
         storage,
         journal,

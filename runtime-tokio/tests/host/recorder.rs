@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_capsule::{Capsule, Observed, Recordable, Verdict, catch, player, recorder};
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time};
-use quorate_runtime_tokio::host::delegate::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Delegate};
 use quorate_runtime_tokio::host::{self, FlightRecorder, HostError, Running, Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError};
@@ -59,11 +59,11 @@ impl<const FEE: i64> Recordable for Account<FEE> {
     }
 }
 
-/// The edge and codec of a machine without messages and records.
+/// The delegate and codec of a machine without messages and records.
 #[derive(Clone, Debug)]
 struct Unused;
 
-impl Edge for Unused {
+impl Delegate for Unused {
     type Machine = Account;
     fn event(&mut self, _: i64, _: &mut Actions<'_, Account>) {}
 }
@@ -83,7 +83,7 @@ impl Codec<Account> for Unused {
 async fn start(panic_file: Option<&Path>, amounts: &[i64]) -> Running<Unused> {
     let setup = Setup {
         machine: Account::default(),
-        edge: Unused,
+        delegate: Unused,
         net: TokioNet,
         rooms: Rooms::default(),
         codec: Unused,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
 use quorate_runtime_tokio::disk::journal::{Directory, Disk, Journal};
 use quorate_runtime_tokio::disk::storage::{Corrupted, Storage};
-use quorate_runtime_tokio::host::delegate::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Delegate};
 use quorate_runtime_tokio::host::handle::{Handle, Metrics};
 use quorate_runtime_tokio::host::{self, HostError, Running, Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
@@ -111,7 +111,7 @@ impl Toy {
     }
 }
 
-/// An edge that forwards events to the test.
+/// A delegate that forwards events to the test.
 #[derive(Debug)]
 pub struct Probe {
     events: mpsc::UnboundedSender<Event>,
@@ -121,7 +121,7 @@ pub struct Probe {
     pub barred: Option<NodeId>,
 }
 
-impl Edge for Probe {
+impl Delegate for Probe {
     type Machine = Toy;
 
     fn event(&mut self, event: Event, actions: &mut Actions<'_, Toy>) {
@@ -228,14 +228,14 @@ impl Node {
         settings: Settings,
     ) -> Result<Self, HostError> {
         let (sender, events) = mpsc::unbounded_channel();
-        let edge =
+        let delegate =
             Probe { events: sender, seen: vec![], positions: vec![], logged: 0, barred: None };
         let identity = identity(seed);
         let id = identity.id();
         let machine = Toy::default();
         let setup = Setup {
             machine,
-            edge,
+            delegate,
             net: TokioNet,
             rooms: Rooms::default(),
             codec: Utf8,
@@ -258,7 +258,7 @@ impl Node {
     }
 
     pub async fn dial(&self, addr: String, expected: Option<NodeId>) {
-        self.handle.with_edge(move |_, actions| actions.dial(addr, expected)).await.unwrap();
+        self.handle.with_delegate(move |_, actions| actions.dial(addr, expected)).await.unwrap();
     }
 
     /// Returns the next event.

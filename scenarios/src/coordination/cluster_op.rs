@@ -1,6 +1,6 @@
 //! The operations of the cluster scenarios.
 
-use quorate_core::cluster::{Read, Seat};
+use quorate_core::cluster::{MemberRole, Read};
 use serde::{Deserialize, Serialize};
 
 use super::CampaignSpec;
@@ -64,7 +64,7 @@ pub enum ClusterOp {
         /// The node to add.
         node: usize,
         /// The role of the new member.
-        seat: Seat,
+        seat: MemberRole,
     },
     /// Promotes a learner to voter.
     Promote(usize),

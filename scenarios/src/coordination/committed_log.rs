@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::cluster::{Cluster, Error, Read, Request, Seat};
+use quorate_core::cluster::{Cluster, Error, MemberRole, Read, Request};
 use quorate_core::cow::CowMap;
 use quorate_core::log::{Members, Payload};
 use quorate_core::machine::NodeId;
@@ -250,7 +250,7 @@ impl CommittedLog {
             (Request::Add { node, seat }, Ok(_)) => once(&|it| role_of(it, node) == Some(*seat)),
             (Request::Remove { node }, Ok(_)) => once(&|it| !it.has(node)),
             (Request::Promote { node }, Ok(_)) => {
-                once(&|it| role_of(it, node) == Some(Seat::Voter))
+                once(&|it| role_of(it, node) == Some(MemberRole::Voter))
             }
             // A refusal may be due to a change that is not committed yet.
             _ => true,
@@ -276,11 +276,11 @@ fn least(read: Read, committed: u64, true_clocks: bool) -> u64 {
 }
 
 /// Returns a node's role in `members`.
-pub(super) fn role_of(members: &Members, node: &NodeId) -> Option<Seat> {
+pub(super) fn role_of(members: &Members, node: &NodeId) -> Option<MemberRole> {
     let seats = [
-        (&members.witnesses, Seat::Witness),
-        (&members.voters, Seat::Voter),
-        (&members.learners, Seat::Learner),
+        (&members.witnesses, MemberRole::Witness),
+        (&members.voters, MemberRole::Voter),
+        (&members.learners, MemberRole::Learner),
     ];
     seats.into_iter().find(|(of, _)| of.contains(node)).map(|(_, seat)| seat)
 }

@@ -1,7 +1,7 @@
 //! Coverage marks of the cluster scenarios: every operation, command and event. Marks for requests
 //! and errors are in `random_ops.rs`.
 
-use quorate_core::cluster::{Command, Event, Health, Loss, Seat};
+use quorate_core::cluster::{Command, Event, Health, Loss, MemberRole};
 use quorate_core::registry::SnapshotError;
 use quorate_sim::marks;
 
@@ -23,9 +23,9 @@ marks! {
         ClusterOp::StepDown { .. } => "done: step down",
         ClusterOp::HandOver(None) => "done: hand over",
         ClusterOp::HandOver(Some(_)) => "done: hand over to one",
-        ClusterOp::Add { seat: Seat::Voter, .. } => "done: add a voter",
-        ClusterOp::Add { seat: Seat::Witness, .. } => "done: add a witness",
-        ClusterOp::Add { seat: Seat::Learner, .. } => "done: add a learner",
+        ClusterOp::Add { seat: MemberRole::Voter, .. } => "done: add a voter",
+        ClusterOp::Add { seat: MemberRole::Witness, .. } => "done: add a witness",
+        ClusterOp::Add { seat: MemberRole::Learner, .. } => "done: add a learner",
         ClusterOp::Promote(_) => "done: promote",
         ClusterOp::Remove(_) => "done: remove",
         ClusterOp::Reseat(_) => "done: reseat",

@@ -1,7 +1,7 @@
 //! Translates client and operator operations into commands for a node.
 
 use bytes::Bytes;
-use quorate_core::cluster::{Command, Read, Request, Seat, SuspensionState};
+use quorate_core::cluster::{Command, MemberRole, Read, Request, SuspensionState};
 use quorate_core::registry::{self, Query};
 use quorate_sim::{HostCx, Rng, System};
 
@@ -96,7 +96,7 @@ impl Coordination {
                 let node = self.id(other);
                 vec![
                     remove(other),
-                    Request::Add { node, seat: Seat::Learner },
+                    Request::Add { node, seat: MemberRole::Learner },
                     Request::Promote { node },
                 ]
             }
@@ -150,7 +150,7 @@ impl Coordination {
         let request = match member.and_then(|member| member.cluster.stands_aside()) {
             Some(SuspensionState::Member) => Request::Remove { node: self.id(node) },
             Some(SuspensionState::Removed) => {
-                Request::Add { node: self.id(node), seat: Seat::Voter }
+                Request::Add { node: self.id(node), seat: MemberRole::Voter }
             }
             Some(SuspensionState::Unheard) | None => return,
         };

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
-    ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, Request, Seat,
+    ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, MemberRole, Request,
 };
 use quorate_core::log::{Payload, Timing};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
@@ -108,7 +108,7 @@ impl ForcedRecovery {
         let outside = |(_, other): &(usize, &Cluster)| other.id().is_none();
         let other = view.machines().find(outside).map(|(other, _)| view.id(other));
         if let Some(node) = other {
-            self.ask(Request::Add { node, seat: Seat::Voter }, RecoveryRequest::Other, cx);
+            self.ask(Request::Add { node, seat: MemberRole::Voter }, RecoveryRequest::Other, cx);
         }
     }
 

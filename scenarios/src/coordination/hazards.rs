@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use quorate_core::cluster::files::verify_blocks;
 use quorate_core::cluster::{
-    ClientRequest, Cluster, Command, Config, Event, Record, Request, Role, Seat,
+    ClientRequest, Cluster, Command, Config, Event, MemberRole, Record, Request, Role,
 };
 use quorate_core::log::{Ballot, Repair, TimingBounds};
 use quorate_core::machine::sorted::SortedMap;
@@ -56,7 +56,7 @@ pub(crate) enum Op {
 /// The cluster under test.
 #[derive(Clone, Debug)]
 pub(crate) struct Hazards {
-    seats: [Seat; NODES],
+    seats: [MemberRole; NODES],
     /// Each node's timing bounds, or `None` for an earlier version.
     bounds: [Option<TimingBounds>; NODES],
     is_lossless: bool,
@@ -85,7 +85,7 @@ fn key(ticket: u64) -> Bytes {
 impl Hazards {
     fn new() -> Hazards {
         Hazards {
-            seats: [Seat::Voter, Seat::Voter, Seat::Voter, Seat::Learner],
+            seats: [MemberRole::Voter, MemberRole::Voter, MemberRole::Voter, MemberRole::Learner],
             bounds: [Some(TimingBounds::default()); NODES],
             is_lossless: false,
             failures: Failures::PowerLosses,
@@ -383,7 +383,7 @@ fn cluster_damage(seed: u64) -> (Hazards, Plan<Op>) {
     let victim = rng.below(LEARNER as u64) as usize;
     // Beside a witness, the other voter may be the only one with an entry's data.
     if victim > 0 && rng.below(4) == 0 {
-        hazards.seats[victim] = Seat::Witness;
+        hazards.seats[victim] = MemberRole::Witness;
     }
     if rng.below(4) == 0 {
         hazards.failures = Failures::Rollbacks;

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use quorate_core::cluster::{
-    ClientRequest, ClusterId, Command, Config, Event, Read, Record, Request, Role, Seat,
+    ClientRequest, ClusterId, Command, Config, Event, MemberRole, Read, Record, Request, Role,
     SuspensionState,
 };
 use quorate_core::machine::sorted::SortedMap;
@@ -33,7 +33,7 @@ pub(crate) enum MultiClusterOp {
     /// Founds a cluster.
     Found,
     /// Adds a node in a role, with a timeout in milliseconds.
-    Add(usize, Seat, u16),
+    Add(usize, MemberRole, u16),
     /// Removes a node, with a timeout in milliseconds.
     Remove(usize, u16),
     /// Promotes a learner to voter.
@@ -343,9 +343,9 @@ fn venture(rng: &mut Rng) -> MultiClusterOp {
     let ms = if rng.below(4) == 0 { 1 + rng.below(12) } else { 300 + rng.below(2_000) } as u16;
     match rng.below(40) {
         0 | 1 => MultiClusterOp::Found,
-        2..7 => MultiClusterOp::Add(other, Seat::Voter, ms),
-        7..12 => MultiClusterOp::Add(other, Seat::Witness, ms),
-        12 | 13 => MultiClusterOp::Add(other, Seat::Learner, ms),
+        2..7 => MultiClusterOp::Add(other, MemberRole::Voter, ms),
+        7..12 => MultiClusterOp::Add(other, MemberRole::Witness, ms),
+        12 | 13 => MultiClusterOp::Add(other, MemberRole::Learner, ms),
         14..21 => MultiClusterOp::Remove(other, ms),
         21 => MultiClusterOp::Promote(other),
         22 => MultiClusterOp::HandOver,

@@ -1,7 +1,7 @@
 //! The moves that [`quorate_sim::pairs`] combines with faults in a cluster: all operator and host
 //! actions, with production timing, while clients send requests, campaign and watch.
 
-use quorate_core::cluster::Seat;
+use quorate_core::cluster::MemberRole;
 use quorate_core::log::Timing;
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{Plan, Ratio, Rng, SimTime, Span, ms, secs};
@@ -28,9 +28,9 @@ static MOVES: &[Move<Coordination>] = &[
     |_, turn| about(turn, |to| ClusterOp::StepDown { name: "a".to_owned(), to: Some(to) }),
     |_, turn| about(turn, |_| ClusterOp::HandOver(None)),
     |_, turn| about(turn, |to| ClusterOp::HandOver(Some(to))),
-    |_, turn| add(turn, Seat::Voter),
-    |_, turn| add(turn, Seat::Witness),
-    |_, turn| add(turn, Seat::Learner),
+    |_, turn| add(turn, MemberRole::Voter),
+    |_, turn| add(turn, MemberRole::Witness),
+    |_, turn| add(turn, MemberRole::Learner),
     |_, turn| about(turn, |_| ClusterOp::Promote(OUTSIDER)),
     |_, turn| about(turn, ClusterOp::Remove),
     |_, turn| about(turn, ClusterOp::Reseat),
@@ -77,7 +77,7 @@ fn about(turn: &mut Turn<'_>, errand: fn(usize) -> ClusterOp) {
     turn.op(0, via, errand(turn.node));
 }
 
-fn add(turn: &mut Turn<'_>, seat: Seat) {
+fn add(turn: &mut Turn<'_>, seat: MemberRole) {
     let via = turn.node % OUTSIDER;
     turn.node = OUTSIDER;
     turn.op(0, via, ClusterOp::Add { node: OUTSIDER, seat });

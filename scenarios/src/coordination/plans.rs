@@ -1,7 +1,7 @@
 //! Named fault scenarios for a cluster. Depending on the seed, each may add crashes with unsynced
 //! writes, membership changes, and clock drift within the bound.
 
-use quorate_core::cluster::{Read, Seat};
+use quorate_core::cluster::{MemberRole, Read};
 use quorate_core::log::Timing;
 use quorate_sim::{
     Fault, Loses, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, When, ms, secs,
@@ -155,11 +155,12 @@ fn changes(
         let via = rng.below(nodes) as usize;
         cluster.leaves.insert(node);
         plan = plan.op(at(when), via, ClusterOp::Remove(node));
-        let seat = if rng.chance(Ratio::new(1, 4)) { Seat::Learner } else { Seat::Voter };
+        let seat =
+            if rng.chance(Ratio::new(1, 4)) { MemberRole::Learner } else { MemberRole::Voter };
         let via = (node + 1 + rng.below(nodes - 1) as usize) % nodes as usize;
         let back = when + 300 + rng.below(1_500);
         plan = plan.op(at(back), via, ClusterOp::Add { node, seat });
-        if seat == Seat::Learner {
+        if seat == MemberRole::Learner {
             plan = plan.op(at(back + 800), via, ClusterOp::Promote(node));
         }
         when += 1_500 + rng.below(3_000);
@@ -351,7 +352,8 @@ fn cluster_members(seed: u64) -> (Coordination, Plan<ClusterOp>) {
     let (mut cluster, mut plan) = usual(seed, 5, calm(16));
     cluster.seats.truncate(2);
     for node in [3, 4] {
-        let seat = [Seat::Voter, Seat::Learner, Seat::Witness][rng.below(3) as usize];
+        let seat =
+            [MemberRole::Voter, MemberRole::Learner, MemberRole::Witness][rng.below(3) as usize];
         cluster.leaves.insert(node);
         let when = BEGIN_MS + rng.below(3_000);
         plan = plan.op(at(when), rng.below(3) as usize, ClusterOp::Add { node, seat });
@@ -377,10 +379,10 @@ fn cluster_learner(seed: u64) -> (Coordination, Plan<ClusterOp>) {
     // The node is not promoted while it is behind, and is removed during or after that time.
     let cut = Fault::split(&[3], &others(4, 3)).lasting(ms(rng.below(1_500)));
     plan = plan.fault(at(when), cut);
-    plan = plan.op(at(when), via, ClusterOp::Add { node: 3, seat: Seat::Voter });
+    plan = plan.op(at(when), via, ClusterOp::Add { node: 3, seat: MemberRole::Voter });
     plan = plan.op(at(when + 100 + rng.below(1_000)), via, ClusterOp::Remove(3));
     // The earlier requests have timed out by then.
-    plan = plan.op(at(when + 6_000), via, ClusterOp::Add { node: 3, seat: Seat::Learner });
+    plan = plan.op(at(when + 6_000), via, ClusterOp::Add { node: 3, seat: MemberRole::Learner });
     (cluster, plan)
 }
 
@@ -393,7 +395,7 @@ fn cluster_back_again(seed: u64) -> (Coordination, Plan<ClusterOp>) {
     let mut plan = calm(9).op(at(BEGIN_MS), stays, ClusterOp::Fill { count: 3, bytes: 400 * 1024 });
     for (nth, node) in (0..).zip(&rest) {
         plan = plan.op(at(3_000 + 1_000 * nth), stays, ClusterOp::Remove(*node));
-        plan = plan.op(at(5_500), stays, ClusterOp::Add { node: *node, seat: Seat::Voter });
+        plan = plan.op(at(5_500), stays, ClusterOp::Add { node: *node, seat: MemberRole::Voter });
     }
     let lanes = rest.iter().map(|node| (stays, *node)).collect();
     plan = plan.fault(at(5_400), Fault::SlowLink { lanes, factor: 10, lasts_us: secs(1) });
@@ -412,7 +414,7 @@ fn cluster_learners_side(seed: u64) -> (Coordination, Plan<ClusterOp>) {
     cluster.seats.truncate(2);
     (cluster.learns, _) = (Some(3), cluster.leaves.insert(3));
     let mut plan = contended(seed, 3, calm(12));
-    plan = plan.op(at(BEGIN_MS), 0, ClusterOp::Add { node: 3, seat: Seat::Learner });
+    plan = plan.op(at(BEGIN_MS), 0, ClusterOp::Add { node: 3, seat: MemberRole::Learner });
     for voter in 0..3 {
         let cut = Fault::split(&[voter, 3], &others(3, voter)).lasting(ms(1_000 + rng.below(800)));
         plan = plan.fault(at(BEGIN_MS + 1_500 + 2_500 * voter as u64), cut);
@@ -506,7 +508,7 @@ fn cluster_old_copy(seed: u64) -> (Coordination, Plan<ClusterOp>) {
 fn removed_long_ago(victim: usize, plan: Plan<ClusterOp>) -> Plan<ClusterOp> {
     let [behind, via, ..] = others(5, victim)[..] else { return plan };
     let rest: Vec<usize> = others(5, behind).into_iter().filter(|node| *node != victim).collect();
-    let seat = Seat::Voter;
+    let seat = MemberRole::Voter;
     let down_us = ms(200);
     plan.fault(at(1_500), Fault::KeepCopy { node: victim })
         .op(at(2_000), via, ClusterOp::Remove(victim))

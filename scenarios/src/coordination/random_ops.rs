@@ -1,6 +1,6 @@
 //! Generates requests, watches and operator actions of every kind, in any order.
 
-use quorate_core::cluster::{Command, Error, Read, Request, Seat, WatchEnd, WatchUpdate};
+use quorate_core::cluster::{Command, Error, MemberRole, Read, Request, WatchEnd, WatchUpdate};
 
 use quorate_core::registry::Target;
 use quorate_sim::{HostCx, Ratio, Rng, System, joined};
@@ -18,9 +18,9 @@ quorate_sim::marks! {
         Request::Query { read: Read::ByLease, .. } => "read by lease",
         Request::Query { read: Read::Local, .. } => "read of this node",
         Request::KeepAlive { .. } => "kept alive",
-        Request::Add { seat: Seat::Voter, .. } => "voter added",
-        Request::Add { seat: Seat::Witness, .. } => "witness added",
-        Request::Add { seat: Seat::Learner, .. } => "learner added",
+        Request::Add { seat: MemberRole::Voter, .. } => "voter added",
+        Request::Add { seat: MemberRole::Witness, .. } => "witness added",
+        Request::Add { seat: MemberRole::Learner, .. } => "learner added",
         Request::Remove { .. } => "removed",
         Request::Promote { .. } => "promoted",
         Request::HandOver { .. } => "handed over",
@@ -125,9 +125,9 @@ impl Coordination {
 pub(super) fn operation(rng: &mut Rng, nodes: usize) -> ClusterOp {
     let node = rng.below(nodes as u64) as usize;
     match rng.below(21) {
-        0..4 => ClusterOp::Add { node, seat: Seat::Voter },
-        4..6 => ClusterOp::Add { node, seat: Seat::Witness },
-        6 => ClusterOp::Add { node, seat: Seat::Learner },
+        0..4 => ClusterOp::Add { node, seat: MemberRole::Voter },
+        4..6 => ClusterOp::Add { node, seat: MemberRole::Witness },
+        6 => ClusterOp::Add { node, seat: MemberRole::Learner },
         7 => ClusterOp::Reseat(node),
         8 | 9 => ClusterOp::Promote(node),
         10..14 => ClusterOp::Remove(node),

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use quorate_app_scenarios::server::durable_report;
 use quorate_core::cluster::files::FileJob;
 use quorate_core::cluster::{
-    ClientRequest, Cluster, Command, Config, Event, GENERATION, Read, Record, Request, Role, Seat,
+    ClientRequest, Cluster, Command, Config, Event, GENERATION, MemberRole, Read, Record, Request,
+    Role,
 };
 use quorate_core::log::{Payload, Timing};
 use quorate_core::machine::Machine;
@@ -82,7 +83,7 @@ struct Logged {
 /// The cluster under test.
 #[derive(Clone, Debug)]
 pub(crate) struct Ranges {
-    seats: [Seat; NODES],
+    seats: [MemberRole; NODES],
     /// The last node is not added before this time.
     late: SimTime,
     disks: [Disk; NODES],
@@ -132,7 +133,7 @@ impl Ranges {
 
     fn has_joined(&self, node: usize, cluster: &Cluster) -> bool {
         let (members, id) = (cluster.log().members(), self.id(node));
-        members.voters.contains(&id) || self.seats[node] == Seat::Learner && members.has(&id)
+        members.voters.contains(&id) || self.seats[node] == MemberRole::Learner && members.has(&id)
     }
 
     fn grow(&mut self, cx: &mut HostCx<'_, Self>) {
@@ -171,7 +172,7 @@ impl Ranges {
                 view.mark("revision skipped");
             }
             // A witness gets no commands, even before its log says that it is one.
-            let is_witness = self.seats[node] == Seat::Witness;
+            let is_witness = self.seats[node] == MemberRole::Witness;
             let actual = if is_witness { self.model.revision } else { registry.revision() };
             require("only a change takes a revision", &self.model.revision, &actual)?;
         }
@@ -520,13 +521,13 @@ fn with_workload(seed: u64, mut plan: Plan<Op>, late: SimTime) -> (Ranges, Plan<
         let (when, node) = (SimTime(rng.below(plan.active.0)), rng.below(NODES as u64) as usize);
         plan = plan.op(when, node, op);
     }
-    let third = if seed.is_multiple_of(2) { Seat::Voter } else { Seat::Witness };
-    let last = [Seat::Voter, Seat::Learner, Seat::Witness]
-        [rng.below(2 + u64::from(third == Seat::Voter)) as usize];
+    let third = if seed.is_multiple_of(2) { MemberRole::Voter } else { MemberRole::Witness };
+    let last = [MemberRole::Voter, MemberRole::Learner, MemberRole::Witness]
+        [rng.below(2 + u64::from(third == MemberRole::Voter)) as usize];
     let keys = 4 << rng.below(5);
     let watched = Client { keys, seen: 0, last_key: 0 }.any(&mut rng);
     let ranges = Ranges {
-        seats: [Seat::Voter, Seat::Voter, third, last],
+        seats: [MemberRole::Voter, MemberRole::Voter, third, last],
         late,
         disks: Default::default(),
         slow_every: rng.any(&[4, 20]),
@@ -561,6 +562,6 @@ fn cluster_files_recovery(seed: u64) -> (Ranges, Plan<Op>) {
         plan = plan.fault(when, Fault::crash(node).lasting(ms(10 + rng.below(300))));
     }
     let (mut ranges, plan) = with_workload(seed, plan, SimTime::ms(9_050));
-    ranges.seats[LATE] = Seat::Voter;
+    ranges.seats[LATE] = MemberRole::Voter;
     (ranges, plan)
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
-    ClientRequest, Cluster, Command, Config, Event, GENERATION, InitialState, Request, Seat,
+    ClientRequest, Cluster, Command, Config, Event, GENERATION, InitialState, MemberRole, Request,
     WatchUpdate, first_revision_after_restore,
 };
 use quorate_core::log::Timing;
@@ -104,7 +104,7 @@ impl Restore {
         if cluster.id().is_some() {
             let voters = &cluster.log().members().voters;
             if let Some(peer) = peers.find(|peer| !voters.contains(&view.id(*peer))) {
-                let add = Request::Add { node: view.id(peer), seat: Seat::Voter };
+                let add = Request::Add { node: view.id(peer), seat: MemberRole::Voter };
                 self.ask(add, cx);
             }
         } else if node < TARGET {

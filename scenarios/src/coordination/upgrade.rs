@@ -10,7 +10,7 @@ mod process;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
-    ClientRequest, Command, Config, Error, Event, Record, Request, Role, Seat,
+    ClientRequest, Command, Config, Error, Event, MemberRole, Record, Request, Role,
 };
 use quorate_core::log::{Payload, Timing};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
@@ -46,7 +46,7 @@ pub(crate) enum Op {
 pub(crate) struct Upgrade {
     /// Which nodes have the old binary installed.
     old: [bool; NODES],
-    seats: [Seat; NODES],
+    seats: [MemberRole; NODES],
     /// The level that the new version supports.
     target: Level,
     /// The last node is not added before this time.
@@ -82,8 +82,8 @@ impl Upgrade {
         let (members, due) =
             (cluster.log().members(), if view.now() < self.late { LATE } else { NODES });
         let is_missing = |node: &usize| match self.seats[*node] {
-            Seat::Learner => !members.has(&view.id(*node)),
-            Seat::Voter | Seat::Witness => !members.voters.contains(&view.id(*node)),
+            MemberRole::Learner => !members.has(&view.id(*node)),
+            MemberRole::Voter | MemberRole::Witness => !members.voters.contains(&view.id(*node)),
         };
         if let Some(node) = (0..due).find(is_missing) {
             let add = Request::Add { node: view.id(node), seat: self.seats[node] };
@@ -239,11 +239,11 @@ fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
     for _ in 0..100 {
         plan = plan.op(SimTime(secs(1) + rng.below(secs(17))), any(&mut rng, NODES), Op::Write);
     }
-    let extra = if seed.is_multiple_of(2) { Seat::Witness } else { Seat::Learner };
-    let last = [Seat::Voter, Seat::Witness, Seat::Learner][any(&mut rng, 3)];
+    let extra = if seed.is_multiple_of(2) { MemberRole::Witness } else { MemberRole::Learner };
+    let last = [MemberRole::Voter, MemberRole::Witness, MemberRole::Learner][any(&mut rng, 3)];
     let upgrade = Upgrade {
         old,
-        seats: [Seat::Voter, Seat::Voter, Seat::Voter, extra, last],
+        seats: [MemberRole::Voter, MemberRole::Voter, MemberRole::Voter, extra, last],
         target: [Level::V2, Level::V3, Level::V4, Level::V2][(seed / 2 % 4) as usize],
         late: SimTime(secs(7) + rng.below(secs(6))),
         tickets: 0,

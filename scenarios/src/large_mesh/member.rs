@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_core::cow::CowMap;
 use quorate_core::detector::{self, Detector};
 use quorate_core::gap::{self, Gaps};
-use quorate_core::gossip::{self, Due, Spread, Word, tree};
+use quorate_core::gossip::{self, Due, Gossip, Word, tree};
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effects, Input, Lift, Machine, Never, NodeId, Time, earliest};
@@ -27,7 +27,7 @@ pub struct Member {
     /// The overlay, which chooses neighbours.
     pub overlay: Overlay,
     /// The gossip state machine.
-    pub spread: Spread,
+    pub spread: Gossip,
     /// The state machine that requests missing entries.
     pub gaps: Gaps,
     /// The stored height of each author's chain.

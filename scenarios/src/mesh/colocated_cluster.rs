@@ -14,7 +14,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_core::cluster::{self, ClientRequest, Error, Read, Request, Seat, SuspensionState};
+use quorate_core::cluster::{
+    self, ClientRequest, Error, MemberRole, Read, Request, SuspensionState,
+};
 use quorate_core::log::Timing;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Command, Record};
@@ -133,7 +135,7 @@ impl MeshCluster {
     }
 
     fn seat(&mut self, after_us: u64, node: usize, cx: &mut HostCx<'_, Mesh>, mesh: &Mesh) {
-        let add = Request::Add { node: mesh.id(node), seat: Seat::Voter };
+        let add = Request::Add { node: mesh.id(node), seat: MemberRole::Voter };
         self.ask(after_us, Awaited::Seat(node), add, cx);
     }
 
@@ -234,7 +236,9 @@ impl Mesh {
                         colocated.leaves.insert(old);
                         Request::Remove { node }
                     }
-                    Some(SuspensionState::Removed) => Request::Add { node, seat: Seat::Voter },
+                    Some(SuspensionState::Removed) => {
+                        Request::Add { node, seat: MemberRole::Voter }
+                    }
                     Some(SuspensionState::Unheard) | None => return,
                 };
                 colocated.ask(0, Awaited::Other, request, cx);

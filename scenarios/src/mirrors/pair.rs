@@ -9,7 +9,7 @@ use quorate_core::hash::Hash;
 use quorate_core::identity::Identity;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
-use quorate_core::mirror::accounting::{Books, NEW_STORE_BYTES, Terms, Trust};
+use quorate_core::mirror::accounting::{Accounting, NEW_STORE_BYTES, Terms, Trust};
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::statement::Signed;
 use quorate_core::mirror::{Command, Config, Event, Mirror, Record, Selection, Using};
@@ -194,13 +194,13 @@ impl Pair {
         }
     }
 
-    fn books(&self) -> &Books {
-        self.machines[1].books().expect("a mirror has accounts")
+    fn accounting(&self) -> &Accounting {
+        self.machines[1].accounting().expect("a mirror has accounts")
     }
 
     /// Returns the priority of each leased store.
     fn leased(&self) -> SortedMap<u8, u8> {
-        let priority = |n| Some((n, self.books().get(&store(n))?.owners().next()?.1.priority));
+        let priority = |n| Some((n, self.accounting().get(&store(n))?.owners().next()?.1.priority));
         (0..STORES.end).filter_map(priority).collect()
     }
 }
@@ -247,7 +247,7 @@ fn check_selection(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     // The journal is lost, but the stores are still on the disk.
     let mut emptied = Pair::new();
     emptied.command(1, Command::Found { founding: founding(1), bytes: UNIT });
-    let kept = emptied.books().get(&store(1)).map(|it| it.bytes);
+    let kept = emptied.accounting().get(&store(1)).map(|it| it.bytes);
     require("a mirror keeps the stores that it finds", &Some(UNIT), &kept)?;
     let admitted = [pair.ids[1], NodeId([9; 32])].into_iter().filter(|it| owner.admits(it));
     require("an owner admits only its mirrors", &vec![pair.ids[1]], &admitted.collect())?;
@@ -311,11 +311,11 @@ fn check_quota(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             pair.command(1, Command::Measured { store, bytes: logs[at], active: true });
             logs[at] = bytes.min(pair.limits[&store]);
             let measured = Command::Measured { store, bytes: logs[at], active: true };
-            let founding = pair.books().get(&store).ok_or("a leased store is kept")?.founding;
+            let founding = pair.accounting().get(&store).ok_or("a leased store is kept")?.founding;
             pair.command(1, rng.any(&[measured, Command::Found { founding, bytes: logs[at] }]));
         }
         let used: u64 = logs.iter().chain(&blobs).sum();
-        let charged = pair.books().account(&pair.ids[0]).map(|it| it.charged_bytes);
+        let charged = pair.accounting().account(&pair.ids[0]).map(|it| it.charged_bytes);
         require("an owner is charged for its logs and its blobs", &Some(used), &charged)?;
         ensure(used <= quota, "an owner never exceeds its quota", quota, used)?;
     }

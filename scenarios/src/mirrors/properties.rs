@@ -6,7 +6,7 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Machine as _, NodeId};
 use quorate_core::mirror::Mirror;
-use quorate_core::mirror::accounting::{Books, NEW_STORE_BYTES};
+use quorate_core::mirror::accounting::{Accounting, NEW_STORE_BYTES};
 use quorate_core::mirror::audit::Verdict;
 use quorate_sim::{HostCx, System as _, View, secs};
 
@@ -32,9 +32,9 @@ impl Mirrors {
 
     /// Checks that a mirror's accounts match its disk.
     pub(super) fn books_equal_disk(&self, mirror: usize, reception: &Mirror) -> Result<(), String> {
-        let books =
-            reception.books().ok_or("a mirror must have accounts, but this one has none")?;
-        let written: SortedMap<Hash, (u64, bool)> = books
+        let accounting =
+            reception.accounting().ok_or("a mirror must have accounts, but this one has none")?;
+        let written: SortedMap<Hash, (u64, bool)> = accounting
             .stores()
             .map(|(store, mirrored)| (*store, (mirrored.bytes, mirrored.leaving.is_some())))
             .collect();
@@ -128,7 +128,7 @@ impl Mirrors {
             ));
         }
         let promised = |mirror: &Mirror| -> Vec<(NodeId, u64)> {
-            let accounts = mirror.books().into_iter().flat_map(Books::accounts);
+            let accounts = mirror.accounting().into_iter().flat_map(Accounting::accounts);
             accounts.map(|(owner, account)| (*owner, account.quota_bytes)).collect()
         };
         let (now_promised, then_promised) = (promised(&party.mirror), promised(&restored.mirror));
@@ -156,12 +156,13 @@ const SPARE_RECORDS: usize = 4;
 /// Returns a node's persistent state, as one string per live record.
 fn known(mirror: &Mirror) -> Vec<String> {
     let mut lines = Vec::new();
-    for (store, mirrored) in mirror.books().into_iter().flat_map(Books::stores) {
+    for (store, mirrored) in mirror.accounting().into_iter().flat_map(Accounting::stores) {
         lines.push(format!("{store:?}"));
         lines.extend(mirrored.leases.iter().map(|lease| format!("{store:?}: {lease:?}")));
         lines.extend(mirrored.leaving.map(|leaving| format!("{store:?}: {leaving:?}")));
     }
-    let trusted = mirror.books().into_iter().flat_map(|books| books.trusted().iter());
+    let trusted =
+        mirror.accounting().into_iter().flat_map(|accounting| accounting.trusted().iter());
     lines.extend(trusted.map(|trusted| format!("{trusted:?}")));
     lines.extend(mirror.evictions().map(|eviction| format!("{eviction:?}")));
     for side in mirror.sides() {

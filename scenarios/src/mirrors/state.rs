@@ -37,11 +37,11 @@ fn held(mirrors: &Mirrors, node: usize, view: &View<'_, Mirrors>) -> Vec<(&'stat
         format!("{} of {} MiB", mib(mirrors.disk_bytes(node)), mib(mirrors.terms.quota_bytes));
     let mut lines = vec![("disk", disk)];
     lines.extend(some("stores", copies.collect()));
-    let Some(books) = view.machine(node).and_then(|party| party.mirror.books()) else {
+    let Some(accounting) = view.machine(node).and_then(|party| party.mirror.accounting()) else {
         return lines;
     };
-    lines.push(("promised", format!("{} MiB", mib(books.reserved_bytes()))));
-    let leases = books.stores().flat_map(|(store, mirrored)| {
+    lines.push(("promised", format!("{} MiB", mib(accounting.reserved_bytes()))));
+    let leases = accounting.stores().flat_map(|(store, mirrored)| {
         let describe = |leasing| match view.index(leasing) {
             Some(node) if mirrors.owner_of(store) == Some(node) => node.to_string(),
             Some(node) => format!("{node} for the store {}", owner(store)),
@@ -50,7 +50,7 @@ fn held(mirrors: &Mirrors, node: usize, view: &View<'_, Mirrors>) -> Vec<(&'stat
         mirrored.owners().map(|(leasing, _)| describe(leasing)).collect::<Vec<_>>()
     });
     lines.extend(some("leased to", leases.collect()));
-    let leaving = books.stores().filter_map(|(store, mirrored)| {
+    let leaving = accounting.stores().filter_map(|(store, mirrored)| {
         Some(format!("{} ({})", owner(store), mirrored.leaving?.reason))
     });
     lines.extend(some("leaving", leaving.collect()));

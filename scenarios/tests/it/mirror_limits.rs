@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::identity::Identity;
 use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::mirror::accounting::{Books, Lease, Refusal, Terms};
+use quorate_core::mirror::accounting::{Accounting, Lease, Refusal, Terms};
 use quorate_core::mirror::statement::{Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
 use quorate_core::store::Founding;
@@ -24,21 +24,22 @@ fn founding(n: usize) -> Founding {
 
 #[test]
 fn stores_are_limited_per_owner_and_per_mirror() {
-    let mut books = Books::new(Terms::of(1 << 50));
+    let mut accounting = Accounting::new(Terms::of(1 << 50));
     let lease = Lease { until_ms: 1, priority: 0, ended: false };
-    let may =
-        |books: &Books, owner, store| books.may_lease(&node(owner), &founding(store).store(), None);
+    let may = |accounting: &Accounting, owner, store| {
+        accounting.may_lease(&node(owner), &founding(store).store(), None)
+    };
     for n in 0..STORES {
         if n == MANY - 1 || n == STORES - 1 {
-            assert_eq!(may(&books, n / MANY, n), Ok(()), "the last store within a limit");
+            assert_eq!(may(&accounting, n / MANY, n), Ok(()), "the last store within a limit");
         }
-        books.hold(founding(n), Vec::new(), 0);
+        accounting.hold(founding(n), Vec::new(), 0);
         if n < MANY {
-            books.lease(node(0), founding(n).store(), lease, None);
+            accounting.lease(node(0), founding(n).store(), lease, None);
         }
     }
-    let is =
-        [(0, MANY), (0, 0), (1, STORES), (1, MANY)].map(|(owner, store)| may(&books, owner, store));
+    let is = [(0, MANY), (0, 0), (1, STORES), (1, MANY)]
+        .map(|(owner, store)| may(&accounting, owner, store));
     assert_eq!(is, [Err(Refusal::TooMany), Ok(()), Err(Refusal::TooMany), Ok(())]);
 }
 

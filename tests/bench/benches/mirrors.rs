@@ -50,7 +50,10 @@ impl Host {
         host.command(Command::Members((0..stores / EACH + 10).map(owner).collect()));
         host.command(Command::Surveyed);
         (0..stores).for_each(|n| host.ask(n));
-        assert_eq!(host.mirror.books().map(|books| books.stores().count()), Some(stores as usize));
+        assert_eq!(
+            host.mirror.accounting().map(|accounting| accounting.stores().count()),
+            Some(stores as usize)
+        );
         host
     }
 
@@ -92,8 +95,9 @@ fn main() {
                 let founding = Founding { founder: owner(u32::MAX), nonce: [n as u8; 16] };
                 host.command(Command::Found { founding, bytes: NEW_STORE_BYTES });
             }
-            let books = host.mirror.books().expect("a mirror");
-            let low_bytes = books.staying_bytes().saturating_sub(u64::from(GO) * NEW_STORE_BYTES);
+            let accounting = host.mirror.accounting().expect("a mirror");
+            let low_bytes =
+                accounting.staying_bytes().saturating_sub(u64::from(GO) * NEW_STORE_BYTES);
             collections += timed(|| host.command(Command::Collect { low_bytes })).0;
         }
         let collection = collections / (TIMES / GO);

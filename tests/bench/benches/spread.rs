@@ -7,7 +7,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use quorate_bench::{rounds, timed};
-use quorate_core::gossip::Spread;
+use quorate_core::gossip::Gossip;
 use quorate_core::machine::{Cx, NodeId, Time, WallTime};
 use quorate_core::overlay::LINKS;
 
@@ -33,7 +33,7 @@ fn id(n: u64) -> NodeId {
 /// the others receive IHAVEs. With `words`, they also send IHAVEs.
 fn spread(words: bool) -> Duration {
     let peers: Vec<NodeId> = (1..=LINKS as u64).map(|n| id(AUTHORS + n)).collect();
-    let mut spread = Spread::default();
+    let mut spread = Gossip::default();
     peers.iter().for_each(|peer| spread.open(*peer));
     let (took, ()) = timed(|| {
         for n in 0..ENTRIES {

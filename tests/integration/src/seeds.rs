@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_core::cluster::{self, ClientRequest, Config, Read, Request, Seat};
+use quorate_core::cluster::{self, ClientRequest, Config, MemberRole, Read, Request};
 use quorate_core::entry::{Draft, Entry, Op};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
@@ -282,7 +282,7 @@ impl ThreeNodes {
         self.input(0, cluster_input(cluster::Command::Init { ticket: 0 }));
         self.pass(1_000);
         for node in [self.ids[1], self.ids[2]] {
-            self.ask(0, Request::Add { node, seat: Seat::Voter });
+            self.ask(0, Request::Add { node, seat: MemberRole::Voter });
         }
         let (key, value) = (Bytes::from("k"), Bytes::from("v"));
         let put = |lease, fence| {

@@ -4,7 +4,7 @@ use alloc::format;
 
 use crate::definition::Definition;
 use crate::record::View;
-use crate::values::Wrong;
+use crate::values::ValidationError;
 
 /// The prefix of a node feature whose remainder is the reason why that node has no commit gate.
 pub const UNSUPPORTED: &str = "no-commit-gate: ";
@@ -34,7 +34,7 @@ impl View {
 }
 
 /// Refuses a definition that no running node could put behind a commit gate.
-pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
+pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     let mut obstacles = view.running_nodes().map(|node| view.gate_obstacle(node, definition));
     let Some(why) = obstacles.next().flatten().filter(|_| obstacles.all(|it| it.is_some())) else {
         return Ok(());
@@ -43,7 +43,7 @@ pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
         true => "keep the database in a `volume`, or set `max_lag` to accept that",
         false => "use a `volume` instead of `files`",
     };
-    Err(Wrong(format!(
+    Err(ValidationError(format!(
         "no node can have the commit gate ({why}), so a failover would lose acknowledged writes: allow \
          the nodes to use `seccomp`, {way_out}"
     )))

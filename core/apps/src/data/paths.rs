@@ -7,9 +7,9 @@ use alloc::string::String;
 
 use crate::definition::Definition;
 use crate::record::{App, View};
-use crate::values::Wrong;
+use crate::values::ValidationError;
 
-pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
+pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     // An earlier version may have accepted a path, and the data is there now.
     let is_in_use = |path: &String| {
         view.app(&definition.name)
@@ -18,7 +18,7 @@ pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     all_paths(definition).filter(|it| !is_in_use(it)).try_for_each(|path| check_literal(path))?;
     let snapshots = definition.snapshots.as_ref().map(|it| &it.to);
     if snapshots.is_some_and(|to| replicates(definition, to)) {
-        return Err(Wrong(
+        return Err(ValidationError(
             "`snapshots.to` is inside `files` or a volume, so each snapshot would contain the earlier ones: \
              choose another place"
                 .into(),
@@ -29,7 +29,7 @@ pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
             continue;
         }
         if let Some(path) = shared_path(definition, other).or(shared_path(other, definition)) {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{name}` also replicates `{}`, so a move of one application would overwrite the \
                  other's data: choose another path, `exclude` it, or give the two different \
                  `place.nodes`",
@@ -55,7 +55,7 @@ fn all_paths(definition: &Definition) -> impl Iterator<Item = &String> {
 }
 
 /// Refuses what only a shell would expand. The program would then use another path.
-fn check_literal(path: &str) -> Result<(), Wrong> {
+fn check_literal(path: &str) -> Result<(), ValidationError> {
     let remedy = if path.contains('*') {
         "`*` is not expanded: put the directory in `files`, which also replicates the databases in it"
     } else if path.contains("${") || path.split('/').any(|name| name.starts_with('$')) {
@@ -65,7 +65,7 @@ fn check_literal(path: &str) -> Result<(), Wrong> {
     } else {
         return Ok(());
     };
-    Err(Wrong(format!("in `{}`, {remedy}", path.escape_debug())))
+    Err(ValidationError(format!("in `{}`, {remedy}", path.escape_debug())))
 }
 
 fn are_on_different_nodes(left: &Definition, right: &Definition) -> bool {

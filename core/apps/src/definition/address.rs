@@ -18,7 +18,7 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::values::{Mode, Span, Wrong};
+use crate::values::{Mode, Span, ValidationError};
 
 /// Maximum number of virtual IPs per application.
 pub const MAX_ADDRESSES: usize = 16;
@@ -62,9 +62,9 @@ impl fmt::Display for Ip {
 }
 
 impl FromStr for Ip {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Ip, Wrong> {
+    fn from_str(text: &str) -> Result<Ip, ValidationError> {
         let (address, prefix) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));
         let ip = address.parse::<IpAddr>().ok().and_then(|address| {
             let most = if address.is_ipv4() { 32 } else { 128 };
@@ -73,19 +73,19 @@ impl FromStr for Ip {
         });
         let escaped = text.escape_debug();
         let Some(ip) = ip else {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{escaped}` is not a valid address: an address looks like `10.0.0.100/32` or `fd00::100/128`"
             )));
         };
         let all = IpAddr::from([255, 255, 255, 255]);
         let address = ip.address;
         if address.is_unspecified() || address.is_multicast() || address == all {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{escaped}` is not a unicast address, so it cannot be assigned to one machine"
             )));
         }
         if address.is_loopback() {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{escaped}` is a loopback address: choose an unused address on the clients' own network"
             )));
         }
@@ -94,9 +94,9 @@ impl FromStr for Ip {
 }
 
 impl TryFrom<String> for Ip {
-    type Error = Wrong;
+    type Error = ValidationError;
 
-    fn try_from(text: String) -> Result<Ip, Wrong> {
+    fn try_from(text: String) -> Result<Ip, ValidationError> {
         text.parse()
     }
 }
@@ -108,8 +108,8 @@ impl From<Ip> for String {
 }
 
 /// Validates an application's virtual IPs against its mode and `ttl`.
-pub(crate) fn check(addresses: &[Address], mode: Mode, ttl: Span) -> Result<(), Wrong> {
-    let wrong = |why: String| Err(Wrong(why));
+pub(crate) fn check(addresses: &[Address], mode: Mode, ttl: Span) -> Result<(), ValidationError> {
+    let wrong = |why: String| Err(ValidationError(why));
     if addresses.is_empty() {
         return Ok(());
     }

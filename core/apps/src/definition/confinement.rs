@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::event::{MAX_SUBJECTS, Pattern, Subject};
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 /// The feature of a node that accepts `confine` for any user, and can decode all of its lists.
 #[doc(hidden)]
@@ -44,8 +44,8 @@ pub struct Confinement {
 }
 
 impl Confinement {
-    pub(crate) fn check(&self, app: &Name) -> Result<(), Wrong> {
-        let wrong = |why: &str| Err(Wrong(format!("`confine` {why}")));
+    pub(crate) fn check(&self, app: &Name) -> Result<(), ValidationError> {
+        let wrong = |why: &str| Err(ValidationError(format!("`confine` {why}")));
         if app.as_str() == RESERVED_NAME {
             return wrong(
                 "would grant the keys of rollouts, which begin with `quorate/`: choose another `name`",
@@ -106,7 +106,7 @@ impl Grant {
     /// # Errors
     ///
     /// Explains the refusal.
-    pub fn check_publish(&self, subject: &Subject) -> Result<(), Wrong> {
+    pub fn check_publish(&self, subject: &Subject) -> Result<(), ValidationError> {
         let mut allowed = self.subjects().take(1).chain(self.confinement.publish.iter().cloned());
         self.require(allowed.any(|it| it.matches(subject)), "publish", subject.as_str())
     }
@@ -116,7 +116,7 @@ impl Grant {
     /// # Errors
     ///
     /// Explains the refusal.
-    pub fn check_subscribe(&self, pattern: &Pattern) -> Result<(), Wrong> {
+    pub fn check_subscribe(&self, pattern: &Pattern) -> Result<(), ValidationError> {
         let is_covered = self.subjects().any(|it| it.covers(pattern));
         self.require(is_covered, "subscribe", &pattern.to_string())
     }
@@ -126,16 +126,16 @@ impl Grant {
     /// # Errors
     ///
     /// Explains the refusal.
-    pub fn check_call(&self, service: &Name) -> Result<(), Wrong> {
+    pub fn check_call(&self, service: &Name) -> Result<(), ValidationError> {
         self.require(self.confinement.call.contains(service), "call", service.as_str())
     }
 
-    fn require(&self, is_allowed: bool, list: &str, entry: &str) -> Result<(), Wrong> {
+    fn require(&self, is_allowed: bool, list: &str, entry: &str) -> Result<(), ValidationError> {
         if is_allowed {
             return Ok(());
         }
         let app = &self.app;
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{app}` is confined: add `confine.{list} = [{entry:?}]` to its definition"
         )))
     }

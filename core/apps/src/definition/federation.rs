@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::event::{MAX_SUBJECTS, Pattern};
-use crate::values::{Mode, Name, Wrong};
+use crate::values::{Mode, Name, ValidationError};
 
 /// What a primary zone does when it cannot reach the other zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,14 +44,14 @@ pub struct ZoneSettings {
 }
 
 impl ZoneSettings {
-    pub(crate) fn check(&self, mode: Mode) -> Result<(), Wrong> {
+    pub(crate) fn check(&self, mode: Mode) -> Result<(), ValidationError> {
         if mode != Mode::Singleton {
-            return Err(Wrong(
+            return Err(ValidationError(
                 "only a singleton has `zones`: list this application's services in that of a singleton".into(),
             ));
         }
         if self.services.len().max(self.events.len()) > MAX_SUBJECTS {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`zones` can have at most {MAX_SUBJECTS} entries in each list"
             )));
         }
@@ -69,10 +69,10 @@ impl ZoneSettings {
     /// # Errors
     ///
     /// Explains the conflict.
-    pub fn check_witness(&self) -> Result<(), Wrong> {
+    pub fn check_witness(&self) -> Result<(), ValidationError> {
         match self.on_partition {
             None | Some(PartitionPolicy::Coordinated) => Ok(()),
-            Some(_) => Err(Wrong(
+            Some(_) => Err(ValidationError(
                 "a zone witness needs `zones.on_partition = \"coordinated\"`: set that, or use no witness".into(),
             )),
         }

@@ -4,7 +4,7 @@
 use alloc::format;
 
 use crate::definition::{Database, Definition, MAX_LISTED, is_path};
-use crate::values::{Mode, Name, Wrong};
+use crate::values::{Mode, Name, ValidationError};
 
 /// The name of the database that has an application's `files`.
 pub const ARCHIVE: &str = "file-archive";
@@ -44,9 +44,11 @@ impl Definition {
         self.database.entry(ARCHIVE.parse().expect("it is a valid name")).or_insert(archive);
     }
 
-    fn check_exclusions(&self) -> Result<(), Wrong> {
+    fn check_exclusions(&self) -> Result<(), ValidationError> {
         if self.exclude.len() > MAX_LISTED {
-            return Err(Wrong(format!("`exclude` can have at most {MAX_LISTED} entries")));
+            return Err(ValidationError(format!(
+                "`exclude` can have at most {MAX_LISTED} entries"
+            )));
         }
         for pattern in &self.exclude {
             let contains = |directory: &str| {
@@ -67,14 +69,14 @@ impl Definition {
             } else {
                 continue;
             };
-            return Err(Wrong(format!("`exclude`: `{}` {why}", pattern.escape_debug())));
+            return Err(ValidationError(format!("`exclude`: `{}` {why}", pattern.escape_debug())));
         }
         Ok(())
     }
 
-    pub(crate) fn check_files(&self) -> Result<(), Wrong> {
+    pub(crate) fn check_files(&self) -> Result<(), ValidationError> {
         self.check_exclusions()?;
-        let wrong = |why: &str| Err(Wrong(format!("`files`{why}")));
+        let wrong = |why: &str| Err(ValidationError(format!("`files`{why}")));
         if self.files.is_empty() {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::definition::replication_defaults::RETENTION_MS;
-use crate::values::{Span, Wrong};
+use crate::values::{Span, ValidationError};
 
 /// The default and the minimum of `seconds`, in milliseconds. A restore relies on that minimum.
 const SECONDS_MS: u64 = 300_000;
@@ -26,10 +26,10 @@ pub struct Tiers {
 }
 
 impl Tiers {
-    pub(crate) fn check(self, has_history: bool, has_volume: bool) -> Result<(), Wrong> {
+    pub(crate) fn check(self, has_history: bool, has_volume: bool) -> Result<(), ValidationError> {
         if !has_history {
             let why = "`history` needs a `database`, `files` or a `volume` whose `keep` is not 0s: add one, or remove it";
-            return Err(Wrong(why.into()));
+            return Err(ValidationError(why.into()));
         }
         let seconds = self.seconds.unwrap_or(Span(SECONDS_MS));
         seconds.check("history.seconds", SECONDS_MS..=DAY_MS)?;

@@ -8,7 +8,7 @@ use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Mode, Span, Wrong, check_command};
+use crate::values::{Mode, Span, ValidationError, check_command};
 
 /// Delay before a failed `before_move` or `after_move` is run again, in milliseconds.
 pub const RETRY_MS: u64 = 10_000;
@@ -82,9 +82,9 @@ impl Hooks {
         }
     }
 
-    pub(crate) fn check(&self, mode: Mode) -> Result<(), Wrong> {
+    pub(crate) fn check(&self, mode: Mode) -> Result<(), ValidationError> {
         if mode != Mode::Singleton {
-            return Err(Wrong("`hooks` apply only to a singleton: remove them".into()));
+            return Err(ValidationError("`hooks` apply only to a singleton: remove them".into()));
         }
         for hook in [Hook::BeforeMove, Hook::AfterMove, Hook::Misplaced] {
             if !self.command(hook).is_empty() {

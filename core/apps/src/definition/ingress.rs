@@ -9,7 +9,7 @@ use core::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::values::secret_name::SecretName;
-use crate::values::{Name, Span, Wrong, as_text};
+use crate::values::{Name, Span, ValidationError, as_text};
 
 pub mod certificate;
 pub mod origin;
@@ -56,9 +56,9 @@ impl fmt::Display for HostName {
 }
 
 impl FromStr for HostName {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<HostName, Wrong> {
+    fn from_str(text: &str) -> Result<HostName, ValidationError> {
         let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
         let mut labels = name.strip_prefix("*.").unwrap_or(&name).split('.');
         if name.len() <= 253 && labels.all(|label| label.parse::<Name>().is_ok()) {
@@ -70,7 +70,10 @@ impl FromStr for HostName {
             }
             false => "write it in its ASCII form, which begins with `xn--`",
         };
-        Err(Wrong(format!("`{}` is not a valid host name: {advice}", text.escape_debug())))
+        Err(ValidationError(format!(
+            "`{}` is not a valid host name: {advice}",
+            text.escape_debug()
+        )))
     }
 }
 
@@ -225,7 +228,7 @@ fn drain() -> Span {
 fn one_or_more<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
-    T: FromStr<Err = Wrong>,
+    T: FromStr<Err = ValidationError>,
 {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a string, or a list of strings")]

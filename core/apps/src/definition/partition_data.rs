@@ -15,7 +15,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Id, Span, Wrong};
+use crate::values::{Id, Span, ValidationError};
 
 /// Maximum number of partitions that a node receives, and gives away, at a time.
 pub const MAX_TRANSFERS: usize = 4;
@@ -84,9 +84,9 @@ impl fmt::Display for DirectoryId {
 }
 
 impl FromStr for DirectoryId {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<DirectoryId, Wrong> {
+    fn from_str(text: &str) -> Result<DirectoryId, ValidationError> {
         let parse = || {
             let (partition, rest) = text.split_once('.')?;
             let (lineage, token) = rest.split_once('.')?;
@@ -97,7 +97,7 @@ impl FromStr for DirectoryId {
             })
         };
         parse().ok_or_else(|| {
-            Wrong(format!("`{}` is not a partition's directory", text.escape_debug()))
+            ValidationError(format!("`{}` is not a partition's directory", text.escape_debug()))
         })
     }
 }

@@ -9,7 +9,7 @@ use core::str::FromStr;
 use quorate_units::parse_size;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Wrong, as_text};
+use crate::values::{ValidationError, as_text};
 
 /// The commands of a custom backend, each with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,12 +53,12 @@ impl fmt::Display for StopSignal {
 }
 
 impl FromStr for StopSignal {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<StopSignal, Wrong> {
+    fn from_str(text: &str) -> Result<StopSignal, ValidationError> {
         SIGNALS.iter().position(|name| *name == text).map(StopSignal).ok_or_else(|| {
             let (text, all) = (text.escape_debug(), SIGNALS.join(", "));
-            Wrong(format!("`{text}` is not a valid stop signal: use one of {all}"))
+            ValidationError(format!("`{text}` is not a valid stop signal: use one of {all}"))
         })
     }
 }
@@ -86,15 +86,15 @@ impl fmt::Display for Memory {
 }
 
 impl FromStr for Memory {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Memory, Wrong> {
-        let bytes = parse_size(text).map_err(|error| Wrong(error.to_string()))?;
+    fn from_str(text: &str) -> Result<Memory, ValidationError> {
+        let bytes = parse_size(text).map_err(|error| ValidationError(error.to_string()))?;
         let bytes = bytes.next_multiple_of(1 << 20);
         if (MIN_MEMORY_BYTES..=MAX_MEMORY_BYTES).contains(&bytes) {
             return Ok(Memory(bytes));
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{}` is not a valid memory limit: it looks like `512M` or `1.5GiB`, from {} to {}",
             text.escape_debug(),
             Memory(MIN_MEMORY_BYTES),
@@ -123,12 +123,12 @@ impl fmt::Display for Cpu {
 }
 
 impl FromStr for Cpu {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Cpu, Wrong> {
+    fn from_str(text: &str) -> Result<Cpu, ValidationError> {
         let percent = text.strip_suffix('%').and_then(|number| number.parse().ok());
         percent.filter(|it| (1..=MAX_CPU_PERCENT).contains(it)).map(Cpu).ok_or_else(|| {
-            Wrong(format!(
+            ValidationError(format!(
                 "`{}` is not a valid CPU limit: it looks like `50%`, or `200%` for two cores",
                 text.escape_debug()
             ))

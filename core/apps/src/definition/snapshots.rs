@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Span, Wrong};
+use crate::values::{Span, ValidationError};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -59,8 +59,8 @@ impl Default for Snapshots {
 }
 
 impl Snapshots {
-    pub(crate) fn check(&self, has_data: bool) -> Result<(), Wrong> {
-        let wrong = |why: &str| Err(Wrong(why.into()));
+    pub(crate) fn check(&self, has_data: bool) -> Result<(), ValidationError> {
+        let wrong = |why: &str| Err(ValidationError(why.into()));
         let is_bucket =
             self.to.strip_prefix("s3://").is_some_and(|it| it.starts_with(char::is_alphanumeric));
         if !has_data {

@@ -4,7 +4,7 @@ use alloc::format;
 
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Mode, Span, Wrong};
+use crate::values::{Mode, Span, ValidationError};
 
 /// Minimum `observe` in milliseconds. It exceeds the time for which a dead node's report remains.
 pub const MIN_OBSERVE_MS: u64 = 10_000;
@@ -54,7 +54,7 @@ impl Policy {
         self.canaries.unwrap_or(1) as usize
     }
 
-    pub(crate) fn check(self, mode: Mode, instances: usize) -> Result<(), Wrong> {
+    pub(crate) fn check(self, mode: Mode, instances: usize) -> Result<(), ValidationError> {
         let is_canary = self.strategy == Strategy::Canary;
         let is_valid = |span: Span| (MIN_OBSERVE_MS..=MAX_TRIAL_MS).contains(&span.0);
         let why = if self.strategy == Strategy::BlueGreen && mode != Mode::Pool {
@@ -72,6 +72,6 @@ impl Policy {
         } else {
             return Ok(());
         };
-        Err(Wrong(why))
+        Err(ValidationError(why))
     }
 }

@@ -12,7 +12,7 @@ use super::{
 use crate::definition::address;
 use crate::definition::replication_defaults::RETENTION_MS;
 use crate::service::checks;
-use crate::values::{Mode, Span, Wrong};
+use crate::values::{Mode, Span, ValidationError};
 
 /// Maximum length of a database path, in bytes.
 const MAX_PATH_BYTES: usize = 1_024;
@@ -24,7 +24,7 @@ impl Definition {
     /// # Errors
     ///
     /// Returns the first problem found, with a suggested fix.
-    pub fn check(&self) -> Result<(), Wrong> {
+    pub fn check(&self) -> Result<(), ValidationError> {
         if self.artifact.is_some() {
             if self.run.is_empty() && self.stack.is_none() {
                 return wrong(
@@ -92,7 +92,7 @@ impl Definition {
         self.check_place()
     }
 
-    fn check_databases(&self) -> Result<(), Wrong> {
+    fn check_databases(&self) -> Result<(), ValidationError> {
         if self.database.is_empty() {
             return Ok(());
         }
@@ -120,7 +120,7 @@ impl Definition {
         Ok(())
     }
 
-    fn check_services(&self) -> Result<(), Wrong> {
+    fn check_services(&self) -> Result<(), ValidationError> {
         if self.service.len() > MAX_SERVICES {
             return wrong(format!("an application can have at most {MAX_SERVICES} services"));
         }
@@ -138,11 +138,13 @@ impl Definition {
             }
         }
         self.service.iter().try_for_each(|(name, service)| {
-            service.check().map_err(|Wrong(why)| Wrong(format!("`service.{name}`: {why}")))
+            service
+                .check()
+                .map_err(|ValidationError(why)| ValidationError(format!("`service.{name}`: {why}")))
         })
     }
 
-    fn check_place(&self) -> Result<(), Wrong> {
+    fn check_place(&self) -> Result<(), ValidationError> {
         let Constraints { need, prefer, weights, avoid, nodes, beside, apart_from, window: _ } =
             &self.place;
         let lengths = [need.len(), prefer.len(), avoid.len(), nodes.len(), beside.len()];
@@ -178,12 +180,12 @@ impl Definition {
     }
 }
 
-fn wrong(why: impl Into<String>) -> Result<(), Wrong> {
-    Err(Wrong(why.into()))
+fn wrong(why: impl Into<String>) -> Result<(), ValidationError> {
+    Err(ValidationError(why.into()))
 }
 
 /// Checks the settings that a database and a volume share. `key` names their table.
-pub(crate) fn check_replication(key: &str, copies: u32, keep: Span) -> Result<(), Wrong> {
+pub(crate) fn check_replication(key: &str, copies: u32, keep: Span) -> Result<(), ValidationError> {
     let most = STANDBYS + 1;
     if !(1..=most).contains(&(copies as usize)) {
         return wrong(format!(

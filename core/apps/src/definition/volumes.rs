@@ -13,7 +13,7 @@ use quorate_units::{format_size, parse_size};
 use serde::{Deserialize, Serialize};
 
 use crate::definition::replication_defaults::{day, is_day, two};
-use crate::values::{Name, Span, Wrong, as_text};
+use crate::values::{Name, Span, ValidationError, as_text};
 
 /// The name of the database that stands for the image of an application's volumes.
 pub const IMAGE: &str = "volume-image";
@@ -73,15 +73,15 @@ impl fmt::Display for Size {
 }
 
 impl FromStr for Size {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Size, Wrong> {
-        let bytes = parse_size(text).map_err(|error| Wrong(error.to_string()))?;
+    fn from_str(text: &str) -> Result<Size, ValidationError> {
+        let bytes = parse_size(text).map_err(|error| ValidationError(error.to_string()))?;
         let (least, most) = SIZE_BYTES;
         if (least..=most).contains(&bytes) {
             return Ok(Size(bytes));
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{}` is not a valid size of a volume: it looks like `500MB` or `2GiB`, from {} to {}",
             text.escape_debug(),
             format_size(least),

@@ -17,7 +17,7 @@ use core::str::FromStr;
 use quorate_machine::WallTime;
 use serde::{Deserialize, Serialize};
 
-use crate::values::Wrong;
+use crate::values::ValidationError;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
@@ -77,11 +77,11 @@ fn read(text: &str) -> Option<Window> {
 }
 
 impl FromStr for Window {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Window, Wrong> {
+    fn from_str(text: &str) -> Result<Window, ValidationError> {
         read(text).ok_or_else(|| {
-            Wrong(format!(
+            ValidationError(format!(
                 "`{}` is not a valid window: a window looks like `02:00-04:00` or `sat,sun 22:00-06:00`, in UTC",
                 text.escape_debug()
             ))
@@ -104,8 +104,8 @@ impl fmt::Display for Window {
 }
 
 impl TryFrom<String> for Window {
-    type Error = Wrong;
-    fn try_from(text: String) -> Result<Window, Wrong> {
+    type Error = ValidationError;
+    fn try_from(text: String) -> Result<Window, ValidationError> {
         text.parse()
     }
 }

@@ -9,7 +9,7 @@ use quorate_machine::sorted::SortedMap;
 use crate::definition::Definition;
 use crate::definition::federation::ZoneSettings;
 use crate::record::View;
-use crate::values::{Mode, Name, Wrong};
+use crate::values::{Mode, Name, ValidationError};
 
 /// Checks that `definition` may be applied.
 ///
@@ -17,7 +17,7 @@ use crate::values::{Mode, Name, Wrong};
 ///
 /// Fails if a lock, a ring's key, a host name or a path could get two owners, or if dependencies would
 /// form a cycle.
-pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
+pub fn check(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     definition.check_variables()?;
     crate::routing::check_unique(view, definition)?;
     crate::deploy::stack_ports::check(view, definition)?;
@@ -26,7 +26,7 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     if definition.artifact.is_some()
         && view.app(&definition.name).is_some_and(|it| it.zone.is_some())
     {
-        return Err(Wrong(
+        return Err(ValidationError(
             "an `artifact` is not copied to other zones: install the program on the nodes".into(),
         ));
     }
@@ -37,7 +37,7 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     }
     if let Some(cycle) = find_cycle(view, definition) {
         let cycle: Vec<String> = cycle.iter().map(|name| format!("`{name}`")).collect();
-        return Err(Wrong(format!(
+        return Err(ValidationError(format!(
             "`after` forms a dependency cycle, so none of these applications could start: {}",
             cycle.join(" waits for ")
         )));
@@ -50,7 +50,7 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     // A pool's instances may keep running on partitioned nodes, which would break the guarantee
     // that a singleton never runs twice.
     if was_pool && definition.mode == Mode::Singleton {
-        return Err(Wrong(format!(
+        return Err(ValidationError(format!(
             "`{name}` is or was a pool, and its instances may still be running: run `quorate app \
              remove {name}`, then `apply` again once `quorate node list` shows it on no node; or \
              choose another name"
@@ -60,15 +60,17 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
 }
 
 /// A key has at most one owner only if all instances partition the key space in the same way.
-fn check_partitions(view: &View, definition: &Definition) -> Result<(), Wrong> {
+fn check_partitions(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     let name = &definition.name;
     match view.app(name) {
-        Some(app) if app.definition.partitions() != definition.partitions() => Err(Wrong(format!(
-            "this definition would change how the keys of `{name}` are partitioned, or whether it \
+        Some(app) if app.definition.partitions() != definition.partitions() => {
+            Err(ValidationError(format!(
+                "this definition would change how the keys of `{name}` are partitioned, or whether it \
              is a ring: run `quorate app remove {name}` first, or choose another name"
-        ))),
+            )))
+        }
         None if view.ring(name).is_some_and(|it| it.seated().count() + it.owners().count() > 0) => {
-            Err(Wrong(format!(
+            Err(ValidationError(format!(
                 "the ring `{name}` was removed and its instances are still stopping: try again in a moment"
             )))
         }
@@ -77,20 +79,20 @@ fn check_partitions(view: &View, definition: &Definition) -> Result<(), Wrong> {
 }
 
 /// Old and new instances must agree on where a ring's data is, and two rings must not share it.
-fn check_partition_data(view: &View, definition: &Definition) -> Result<(), Wrong> {
+fn check_partition_data(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     let path = |of: &Definition| of.partition_data.as_ref().map(|it| it.path.clone());
     let new = path(definition);
     for (name, app) in view.apps() {
         let is_same = path(&app.definition) == new;
         if *name == definition.name && !is_same {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "the `partition_data.path` of an existing ring cannot be added, changed or removed: \
                  run `quorate app remove {name}` first, or choose another name"
             )));
         }
         if *name != definition.name && is_same && new.as_ref().is_some_and(|it| it.starts_with('/'))
         {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{name}` has the same `partition_data.path`: choose another"
             )));
         }

@@ -13,7 +13,7 @@ use crate::record::View;
 use crate::stack::path::is_within;
 use crate::stack::plan::{Question, Topic};
 use crate::stack::{DIRECTORIES, Stack};
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 /// The value of `--without` that gives up what a program has written into its artifact. A node reports only one
 /// of those files, so their paths could not be listed.
@@ -24,7 +24,7 @@ const ARTIFACT: &str = "artifact";
 /// # Errors
 ///
 /// Fails if it would create a stack, or change a stack's services, data or files.
-pub fn check_keeps_stack(view: &View, next: &Definition) -> Result<(), Wrong> {
+pub fn check_keeps_stack(view: &View, next: &Definition) -> Result<(), ValidationError> {
     let is_same = |it: &Definition| {
         it.stack == next.stack
             && it.artifact == next.artifact
@@ -33,7 +33,7 @@ pub fn check_keeps_stack(view: &View, next: &Definition) -> Result<(), Wrong> {
     if next.stack.is_none() || view.app(&next.name).is_some_and(|it| is_same(&it.definition)) {
         return Ok(());
     }
-    Err(Wrong(
+    Err(ValidationError(
         "a stack's services, volumes and files come from its Compose file: run `quorate deploy` in its directory"
             .into(),
     ))

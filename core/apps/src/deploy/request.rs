@@ -12,7 +12,7 @@ use crate::lifecycle::desired_state::has_failed;
 use crate::record::update::{self, Update};
 use crate::record::{App, View};
 use crate::update::{Trial, apply};
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 /// Maximum number of an application's deploys that have not ended.
 pub const MAX_QUEUED: usize = 4;
@@ -28,9 +28,9 @@ pub enum Refusal {
     /// The application runs in another zone.
     Elsewhere,
     /// The change could not be rolled back.
-    Irreversible(Wrong),
+    Irreversible(ValidationError),
     /// The program could not start with the change.
-    Unstartable(Wrong),
+    Unstartable(ValidationError),
     /// There is nothing to roll back to.
     NoEarlierVersion,
     /// The last change has been undone already.
@@ -319,11 +319,11 @@ fn start_trial(
     view: &View,
     definition: &Definition,
     revision: u64,
-) -> Result<(App, Option<Update>), Wrong> {
+) -> Result<(App, Option<Update>), ValidationError> {
     start::check_dependencies(view, definition)?;
     // While all nodes are down, the trial waits for them.
     if view.has_running_nodes() && start::eligible_nodes(view.clone(), definition).is_empty() {
-        return Err(Wrong(no_eligible_node(view, definition).why));
+        return Err(ValidationError(no_eligible_node(view, definition).why));
     }
     start::records(view, view, definition, revision)
 }

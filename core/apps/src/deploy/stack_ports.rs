@@ -9,7 +9,7 @@ use crate::program::backend::Port;
 use crate::record::View;
 use crate::routing::are_apart;
 use crate::update::Trial;
-use crate::values::Wrong;
+use crate::values::ValidationError;
 
 /// Returns the ports that an application takes on the machine that runs it, as in `8080/tcp`.
 fn on_its_machine(definition: &Definition) -> BTreeSet<String> {
@@ -40,14 +40,14 @@ fn shared(one: &Definition, other: &Definition) -> Option<String> {
 }
 
 /// Checks the pairs of `definition` and another application in which at least one is a stack.
-pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
+pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), ValidationError> {
     let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
     let mut of_ingress = on_every_machine(definition);
     of_ingress.extend(ingresses.flat_map(|it| [it.http, it.https]).flatten().map(tcp));
     if definition.stack.is_some()
         && let Some(port) = on_its_machine(definition).intersection(&of_ingress).next()
     {
-        return Err(Wrong(format!(
+        return Err(ValidationError(format!(
             "it publishes port {port}, on which the ingress listens: give it a host name with \
              `--host`, so that the ingress serves it, or publish another port"
         )));
@@ -57,7 +57,7 @@ pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
         let versions = [&app.definition].into_iter().chain(previous);
         let mut versions = versions.filter(|it| it.stack.is_some() || definition.stack.is_some());
         if let Some(port) = versions.find_map(|other| shared(definition, other)) {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{name}` already has port {port}, and both may run on one machine: publish another \
                  port, or set `place.apart_from`"
             )));

@@ -14,7 +14,7 @@ use crate::program::backend::Mount;
 use crate::record::update::{Phase, Terms, Update};
 use crate::record::{App, Report, State, View};
 use crate::update::{self, Trial};
-use crate::values::{Id, Mode, Span, Wrong};
+use crate::values::{Id, Mode, Span, ValidationError};
 
 /// The part of `http.hold` that is left for the previous version to start again, in milliseconds.
 const RESTART_MS: u64 = 5_000;
@@ -120,10 +120,14 @@ pub(super) fn needs_trial(view: &View, app: &App, next: &Definition) -> bool {
 }
 
 /// Checks that the last working version could return after `next`.
-pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Result<(), Wrong> {
+pub(super) fn check_reversible(
+    view: &View,
+    app: &App,
+    next: &Definition,
+) -> Result<(), ValidationError> {
     let Some(earlier) = fallback(view, app) else { return Ok(()) };
     if earlier.stack.is_some() != next.stack.is_some() {
-        return Err(Wrong(
+        return Err(ValidationError(
             "only one of it and the application of that name is a Compose project, so they would not \
              share their data: choose another name"
                 .into(),
@@ -136,7 +140,7 @@ pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Res
     if earlier.mode == next.mode && keeps_data {
         return Ok(());
     }
-    Err(Wrong(
+    Err(ValidationError(
         "a deploy could not undo a change of `mode`, or the removal or move of `files`, a volume or a \
          database: make that change with `quorate app apply --wait`"
             .into(),
@@ -144,10 +148,10 @@ pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Res
 }
 
 /// Refuses to stop a working version for one that would wait for an application that does not exist.
-pub(super) fn check_dependencies(view: &View, next: &Definition) -> Result<(), Wrong> {
+pub(super) fn check_dependencies(view: &View, next: &Definition) -> Result<(), ValidationError> {
     let missing = next.after.iter().find(|it| view.app(it).is_none());
     match missing.filter(|_| is_working(view, &next.name)) {
-        Some(missing) => Err(Wrong(format!(
+        Some(missing) => Err(ValidationError(format!(
             "it would wait for `{missing}`, which does not exist: correct `after`, or deploy that first"
         ))),
         None => Ok(()),
@@ -155,7 +159,7 @@ pub(super) fn check_dependencies(view: &View, next: &Definition) -> Result<(), W
 }
 
 /// Refuses a change with which the program would never start, before the running version stops.
-pub(super) fn check_startable(view: &View, next: &Definition) -> Result<(), Wrong> {
+pub(super) fn check_startable(view: &View, next: &Definition) -> Result<(), ValidationError> {
     let name = &next.name;
     check_dependencies(view, next)?;
 
@@ -166,7 +170,7 @@ pub(super) fn check_startable(view: &View, next: &Definition) -> Result<(), Wron
             started.filter_map(|it| Some((it.number, &it.definition.database.get(database)?.path)));
         let earlier = earlier.next().filter(|_| view.synced(name, database).is_some());
         if let Some((number, path)) = earlier.filter(|(_, path)| **path != wanted.path) {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "database `{database}` has been at `{}` since deploy {number}, and does not follow its \
                  `path`: keep that path, or give the database another name to start with an empty one",
                 path.escape_debug()
@@ -282,7 +286,7 @@ pub(super) fn records(
     cluster: &View,
     next: &Definition,
     revision: u64,
-) -> Result<(App, Option<Update>), Wrong> {
+) -> Result<(App, Option<Update>), ValidationError> {
     let app = view.app(&next.name).expect("a deploy's application exists");
     // The deploys before this one may have changed what it replaces.
     crate::deploy::admission::check(cluster, next)?;
@@ -306,7 +310,7 @@ pub(super) fn records(
     let Some(earlier) = fallback(view, app) else { return Ok((started, None)) };
     let is_blue_green = policy(next).strategy == Strategy::BlueGreen;
     if is_blue_green && free_nodes(view, cluster, next) < next.instances() {
-        return Err(Wrong(
+        return Err(ValidationError(
             "a blue-green update needs one spare eligible node per instance: add nodes, or use another \
              `update.strategy`"
                 .into(),

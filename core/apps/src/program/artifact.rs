@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use crate::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use crate::record::App;
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 /// The prefix of the artifacts' names. 0.3.0 has stored them in the clear, under these keys of the main store.
 pub const ARTIFACTS: &str = ".quorate/artifact/";
@@ -154,7 +154,7 @@ impl Definition {
 
     /// Checks that each path variable in a command or in `env` names a database or a directory. Otherwise the program
     /// would keep its data in a directory of that name, which is not replicated.
-    pub(crate) fn check_variables(&self) -> Result<(), Wrong> {
+    pub(crate) fn check_variables(&self) -> Result<(), ValidationError> {
         let known = self.path_variables();
         // Version 0.1 has accepted a variable without braces.
         let is_strict = self.deploy_setting().is_some();
@@ -176,7 +176,7 @@ impl Definition {
     ///
     /// One would not be replaced, so the command would use a stray file.
     #[doc(hidden)]
-    pub fn check_command(&self, words: &[String]) -> Result<(), Wrong> {
+    pub fn check_command(&self, words: &[String]) -> Result<(), ValidationError> {
         check_arguments(&expand(words, &self.path_variables()), true)
     }
 
@@ -189,7 +189,7 @@ impl Definition {
     }
 }
 
-fn check_arguments(words: &[String], needs_braces: bool) -> Result<(), Wrong> {
+fn check_arguments(words: &[String], needs_braces: bool) -> Result<(), ValidationError> {
     let is_single_word = |index: usize| {
         !words[index].contains(char::is_whitespace)
             && words[..index].last().is_none_or(|it| it != "-c")
@@ -212,8 +212,8 @@ fn find_problem(text: &str, needs_braces: bool) -> Option<&'static str> {
     (needs_braces && lacks_braces && !text.contains(char::is_whitespace)).then_some("needs braces")
 }
 
-fn bad_path(subject: &str, problem: &str) -> Wrong {
-    Wrong(format!(
+fn bad_path(subject: &str, problem: &str) -> ValidationError {
+    ValidationError(format!(
         "{subject} {problem}: the first directory is ${{QUORATE_FILES_1}}, `database.main` is \
          ${{QUORATE_DATABASE_MAIN}}, and `volume.data` is ${{QUORATE_VOLUME_DATA}}"
     ))
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn a_bad_path_in_a_variable_is_refused_without_quoting_its_value() {
         let definition = read(r#""run":["a"],"env":{"URL":"hunter2@${QUORATE_FILES_2}"}"#);
-        let Wrong(message) = definition.check_variables().unwrap_err();
+        let ValidationError(message) = definition.check_variables().unwrap_err();
         assert!(message.contains("`URL` names no entry") && !message.contains("hunter2"));
     }
 

@@ -22,7 +22,7 @@ use alloc::string::String;
 
 use crate::definition::process::Commands;
 use crate::definition::{Definition, MAX_LISTED, MAX_WORDS, MAX_WORDS_BYTES};
-use crate::values::{Ready, Wrong, check_command};
+use crate::values::{Ready, ValidationError, check_command};
 
 pub use mount::{Device, Mount};
 
@@ -66,7 +66,10 @@ impl Definition {
             || mounts.any(|mount| mount.is_volume() || !["", "ro"].contains(&mount.options))
     }
 
-    fn check_custom(&self, Commands { start, stop, status, kill }: &Commands) -> Result<(), Wrong> {
+    fn check_custom(
+        &self,
+        Commands { start, stop, status, kill }: &Commands,
+    ) -> Result<(), ValidationError> {
         let kill = (!kill.is_empty()).then_some(("kill", kill));
         for (key, command) in
             [("start", start), ("stop", stop), ("status", status)].into_iter().chain(kill)
@@ -82,7 +85,7 @@ impl Definition {
     }
 
     /// Checks that exactly one backend is specified and that the other settings are valid for it.
-    pub(crate) fn check_backend(&self) -> Result<(), Wrong> {
+    pub(crate) fn check_backend(&self) -> Result<(), ValidationError> {
         let is_set = [
             !self.run.is_empty(),
             self.unit.is_some(),
@@ -129,7 +132,7 @@ impl Definition {
         self.check_args_and_env()
     }
 
-    fn check_unit(&self, unit: &str) -> Result<(), Wrong> {
+    fn check_unit(&self, unit: &str) -> Result<(), ValidationError> {
         let letter = |byte: u8| byte.is_ascii_alphanumeric() || b":-_.\\@".contains(&byte);
         let name = unit.strip_suffix(".service").unwrap_or_default();
         let fits = !name.is_empty() && !name.starts_with(['-', '.']) && !name.ends_with('@');
@@ -154,7 +157,7 @@ impl Definition {
         }
     }
 
-    fn check_container(&self, image: &str) -> Result<(), Wrong> {
+    fn check_container(&self, image: &str) -> Result<(), ValidationError> {
         check_image(image)?;
         if [&self.mounts, &self.ports, &self.devices].iter().any(|list| list.len() > MAX_LISTED) {
             return wrong(format!(
@@ -199,7 +202,7 @@ impl Definition {
         Ok(())
     }
 
-    fn check_args_and_env(&self) -> Result<(), Wrong> {
+    fn check_args_and_env(&self) -> Result<(), ValidationError> {
         let entrypoint = self.entrypoint.as_deref().unwrap_or_default();
         let lists = self.run.iter().chain(&self.args).chain(entrypoint);
         let lists = lists.chain(&self.mounts).chain(&self.devices);
@@ -234,7 +237,7 @@ impl Definition {
     }
 }
 
-pub(crate) fn check_image(image: &str) -> Result<(), Wrong> {
+pub(crate) fn check_image(image: &str) -> Result<(), ValidationError> {
     let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@".contains(&byte);
     if !image.starts_with(|char: char| char.is_ascii_alphanumeric()) || !image.bytes().all(letter) {
         return wrong(format!(
@@ -245,7 +248,7 @@ pub(crate) fn check_image(image: &str) -> Result<(), Wrong> {
     Ok(())
 }
 
-fn check_program(program: &str) -> Result<(), Wrong> {
+fn check_program(program: &str) -> Result<(), ValidationError> {
     if program.is_empty() {
         return wrong(
             "`run` must begin with the program, as in [\"/opt/shop/server\", \"--port\", \"80\"]",
@@ -293,8 +296,8 @@ impl<'a> Port<'a> {
     }
 }
 
-fn wrong(why: impl Into<String>) -> Result<(), Wrong> {
-    Err(Wrong(why.into()))
+fn wrong(why: impl Into<String>) -> Result<(), ValidationError> {
+    Err(ValidationError(why.into()))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use crate::definition::release::OUTPUT_NAME;
 use crate::definition::{Definition, MAX_LISTED};
 use crate::record::encode;
-use crate::values::{Wrong, check_command};
+use crate::values::{ValidationError, check_command};
 
 /// Maximum `within`, in milliseconds.
 const MAX_WITHIN_MS: u64 = 7 * 24 * 3_600_000;
@@ -35,7 +35,7 @@ impl Definition {
     }
 
     /// A container or a unit has a working directory of its own, where a relative path may begin.
-    fn check_side_command(&self, key: &str, command: &[String]) -> Result<(), Wrong> {
+    fn check_side_command(&self, key: &str, command: &[String]) -> Result<(), ValidationError> {
         let mut command = command.to_vec();
         if let Some(program) = command.first_mut().filter(|it| it.contains('/'))
             && (self.image.is_some() || self.unit.is_some())
@@ -46,13 +46,13 @@ impl Definition {
     }
 
     /// Validates `job` and `release`.
-    pub(crate) fn check_commands(&self) -> Result<(), Wrong> {
+    pub(crate) fn check_commands(&self) -> Result<(), ValidationError> {
         if self.job.is_empty() && self.release.is_empty() {
             return Ok(());
         }
-        let wrong = |why: &str| Err(Wrong(why.to_string()));
+        let wrong = |why: &str| Err(ValidationError(why.to_string()));
         if self.job.len() > MAX_LISTED {
-            return Err(Wrong(format!("`job` can have at most {MAX_LISTED} entries")));
+            return Err(ValidationError(format!("`job` can have at most {MAX_LISTED} entries")));
         }
         if !self.release.is_empty() {
             self.check_side_command("release", &self.release)?;
@@ -70,7 +70,7 @@ impl Definition {
                     && zone.bytes().all(is_letter)
             };
             if !job.time_zone.iter().all(is_zone) {
-                return Err(Wrong(format!(
+                return Err(ValidationError(format!(
                     "`job.{name}.time_zone` must be a name such as \"Europe/Berlin\""
                 )));
             }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::definition::Definition;
 use crate::record::View;
-use crate::values::{Mode, Name, Wrong};
+use crate::values::{Mode, Name, ValidationError};
 
 /// The feature of a node that knows these users.
 pub const FEATURE: &str = "own-users";
@@ -39,7 +39,11 @@ fn name_of(id: u32) -> String {
 /// # Errors
 ///
 /// Fails if a node is too old to create the user. The application would otherwise stay root for good.
-pub fn assign(view: &View, definition: &mut Definition, creates_here: bool) -> Result<(), Wrong> {
+pub fn assign(
+    view: &View,
+    definition: &mut Definition,
+    creates_here: bool,
+) -> Result<(), ValidationError> {
     // A ring's program needs the node's socket.
     if definition.user.is_some() || definition.run.is_empty() || definition.mode == Mode::Ring {
         return Ok(());
@@ -59,7 +63,7 @@ pub fn assign(view: &View, definition: &mut Definition, creates_here: bool) -> R
     }
     let older: Vec<String> = view.lacking(FEATURE).map(|it| format!("{}", it.short())).collect();
     if !older.is_empty() {
-        return Err(Wrong(format!(
+        return Err(ValidationError(format!(
             "a new application gets a user of its own, which older versions cannot create: upgrade {}, \
              or set `user`",
             older.join(", ")
@@ -102,7 +106,11 @@ mod tests {
         view
     }
 
-    fn user(view: &View, settings: &str, creates_here: bool) -> Result<Option<String>, Wrong> {
+    fn user(
+        view: &View,
+        settings: &str,
+        creates_here: bool,
+    ) -> Result<Option<String>, ValidationError> {
         let mut definition = read(settings);
         assign(view, &mut definition, creates_here).map(|()| definition.user)
     }

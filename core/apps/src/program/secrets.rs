@@ -8,7 +8,7 @@ use crate::definition::{Definition, MAX_LISTED};
 use crate::record::View;
 use crate::update::Trial;
 pub use crate::values::secret_name::SecretName;
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 impl Definition {
     /// Returns the secrets that the program receives.
@@ -33,19 +33,23 @@ impl Definition {
         self.program_secrets().chain(certificate).chain(self.version_secrets())
     }
 
-    pub(crate) fn check_secrets(&self) -> Result<(), Wrong> {
+    pub(crate) fn check_secrets(&self) -> Result<(), ValidationError> {
         if self.program_secrets().count() > MAX_LISTED {
-            return Err(Wrong(format!("`secrets` and `secret_files` can have {MAX_LISTED} names")));
+            return Err(ValidationError(format!(
+                "`secrets` and `secret_files` can have {MAX_LISTED} names"
+            )));
         }
         let files = self.secret_files.iter().map(SecretName::file_variable);
         let mut names = self.secrets.iter().map(ToString::to_string);
         if let Some(name) = names.find(|name| files.clone().any(|variable| variable == *name)) {
-            return Err(Wrong(format!("`secrets` and `secret_files` both set {name}: rename one")));
+            return Err(ValidationError(format!(
+                "`secrets` and `secret_files` both set {name}: rename one"
+            )));
         }
         let mut variables = self.secrets.iter().map(ToString::to_string).chain(files);
         match variables.find(|variable| self.env.contains_key(variable)) {
             Some(name) => {
-                Err(Wrong(format!("`env` sets {name}, and so does a secret: remove one")))
+                Err(ValidationError(format!("`env` sets {name}, and so does a secret: remove one")))
             }
             None => Ok(()),
         }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::definition::{Definition, MAX_LISTED};
 use crate::stack::{MAX_ENTRIES, MAX_PORTS, MAX_SERVICES, OUTPUT_NAME, VOLUME};
-use crate::values::{Name, Wrong};
+use crate::values::{Name, ValidationError};
 
 impl Definition {
     /// Returns the container images that the application runs.
@@ -26,9 +26,9 @@ impl Definition {
             && self.stop_within == earlier.stop_within
     }
 
-    pub(crate) fn check_stack(&self) -> Result<(), Wrong> {
+    pub(crate) fn check_stack(&self) -> Result<(), ValidationError> {
         let Some(stack) = &self.stack else { return Ok(()) };
-        let wrong = |why: String| Err(Wrong(why));
+        let wrong = |why: String| Err(ValidationError(why));
         if let Some(key) = self.key_of_programs() {
             return wrong(format!("`{key}` does not apply to a `stack`: remove it"));
         }
@@ -52,8 +52,9 @@ impl Definition {
         }
         for (name, service) in &stack.services {
             check_service_name(name)?;
-            crate::program::backend::check_image(&service.image)
-                .map_err(|Wrong(why)| Wrong(format!("the service `{name}`: {why}")))?;
+            crate::program::backend::check_image(&service.image).map_err(
+                |ValidationError(why)| ValidationError(format!("the service `{name}`: {why}")),
+            )?;
         }
         let listens = self.tcp.iter().map(|it| Some(it.listen));
         for listen in listens.chain(self.http.as_ref().map(|_| None)) {
@@ -91,7 +92,7 @@ impl Definition {
 }
 
 /// A name must not begin with a hyphen, because it is an argument of commands.
-fn check_service_name(name: &str) -> Result<(), Wrong> {
+fn check_service_name(name: &str) -> Result<(), ValidationError> {
     let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let begins_well = name.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_');
     if begins_well
@@ -100,7 +101,7 @@ fn check_service_name(name: &str) -> Result<(), Wrong> {
     {
         return Ok(());
     }
-    Err(Wrong(format!(
+    Err(ValidationError(format!(
         "`{}` is not a valid name of a service: use up to {} letters, digits, `.`, `_` and `-`",
         name.escape_debug(),
         crate::program::validation::MAX_NAME_BYTES

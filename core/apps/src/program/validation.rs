@@ -13,7 +13,7 @@ use quorate_machine::NodeId;
 use crate::definition::{Definition, is_path};
 use crate::program::backend::Backend;
 use crate::record::View;
-use crate::values::{Mode, Span, Wrong};
+use crate::values::{Mode, Span, ValidationError};
 
 /// Maximum `max_lag`, in milliseconds.
 pub const MAX_LAG_MS: u64 = 60_000;
@@ -51,8 +51,8 @@ impl Definition {
         self.hostname.is_some() && (has_commands || self.hooks.is_some())
     }
 
-    pub(crate) fn check_settings(&self) -> Result<(), Wrong> {
-        let wrong = |why: &str| Err(Wrong(why.to_string()));
+    pub(crate) fn check_settings(&self) -> Result<(), ValidationError> {
+        let wrong = |why: &str| Err(ValidationError(why.to_string()));
         let is_container = matches!(self.backend(), Backend::Container(_));
         if let Some(user) = &self.user {
             // SSSD and winbind have accounts such as `svc@corp` and `CORP\svc$`.
@@ -97,7 +97,7 @@ impl Definition {
             Some(_) if !self.needs_commit_gate() => {
                 wrong("`max_lag` applies only to a `database`: add one, or remove it")
             }
-            Some(Span(ms)) if !(1..=MAX_LAG_MS).contains(&ms) => Err(Wrong(format!(
+            Some(Span(ms)) if !(1..=MAX_LAG_MS).contains(&ms) => Err(ValidationError(format!(
                 "`max_lag` must be between 1ms and {}: without it, every commit waits for the replicas",
                 Span(MAX_LAG_MS)
             ))),
@@ -129,10 +129,16 @@ impl Definition {
     /// # Errors
     ///
     /// Names the setting, and the nodes that may not support it.
-    pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
+    pub fn check_supported(
+        &self,
+        view: &View,
+        unreachable: &[NodeId],
+    ) -> Result<(), ValidationError> {
         if let Some(node) = view.too_old_node() {
             let node = node.short();
-            return Err(Wrong(format!("{node} runs a version older than 0.3.0: upgrade it")));
+            return Err(ValidationError(format!(
+                "{node} runs a version older than 0.3.0: upgrade it"
+            )));
         }
 
         self.check_feature(view, unreachable, crate::stack::plan::FEATURE, |it| {
@@ -157,7 +163,7 @@ impl Definition {
         unreachable: &[NodeId],
         feature: &str,
         setting: fn(&Definition) -> Option<&'static str>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), ValidationError> {
         let Some(key) = setting(self) else { return Ok(()) };
         // All members were checked when the first such definition was applied. An outage must not
         // prevent later changes.
@@ -170,7 +176,7 @@ impl Definition {
         if causes.is_empty() {
             return Ok(());
         }
-        Err(Wrong(format!(
+        Err(ValidationError(format!(
             "`{key}` needs this version on every node, but {}: start these nodes with this version, \
              or remove them from the cluster",
             causes.join(", ")
@@ -178,7 +184,7 @@ impl Definition {
     }
 }
 
-fn check_host_name(name: &str) -> Result<(), Wrong> {
+fn check_host_name(name: &str) -> Result<(), ValidationError> {
     let is_label = |label: &str| {
         label.starts_with(|char: char| char.is_ascii_alphanumeric())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -188,19 +194,22 @@ fn check_host_name(name: &str) -> Result<(), Wrong> {
     if name.len() <= MAX_NAME_BYTES && name.split('.').all(is_label) && !is_number {
         return Ok(());
     }
-    Err(Wrong(format!(
+    Err(ValidationError(format!(
         "`hostname`: `{}` is not a valid host name of up to {MAX_NAME_BYTES} bytes, such as \"shop\"",
         name.escape_debug()
     )))
 }
 
-fn check_name(key: &str, name: &str, punctuation: &[u8]) -> Result<(), Wrong> {
+fn check_name(key: &str, name: &str, punctuation: &[u8]) -> Result<(), ValidationError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
     let starts_well = name.starts_with(|char: char| char.is_ascii_alphanumeric() || char == '_');
     if starts_well && name.len() <= MAX_NAME_BYTES && name.bytes().all(is_allowed) {
         return Ok(());
     }
-    Err(Wrong(format!("`{key}`: `{}` is not a valid name, such as \"shop\"", name.escape_debug())))
+    Err(ValidationError(format!(
+        "`{key}`: `{}` is not a valid name, such as \"shop\"",
+        name.escape_debug()
+    )))
 }
 
 #[cfg(test)]
@@ -295,7 +304,7 @@ mod tests {
 
         let definition = read(PROCESS, r#""files":["/srv/a"],"sync_replies":"writes""#).unwrap();
         assert_eq!(definition.check_supported(&upgraded, &[]), Ok(()));
-        let Wrong(why) = definition.check_supported(&mixed, &[down]).unwrap_err();
+        let ValidationError(why) = definition.check_supported(&mixed, &[down]).unwrap_err();
         let is_named = [new, old, down].map(|node| why.contains(&node.short().to_string()));
         assert_eq!(is_named, [false, true, true], "{why}");
 

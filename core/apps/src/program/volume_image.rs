@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use crate::definition::volumes::{IMAGE, MAX_VOLUMES, SyncReplies, Volume};
 use crate::definition::{Database, Definition, check_replication, is_path};
 use crate::program::backend::Mount;
-use crate::values::{Mode, Name, Wrong};
+use crate::values::{Mode, Name, ValidationError};
 
 /// The image's `path`, which names no file.
 const IMAGE_PATH: &str = ".volume-image";
@@ -110,8 +110,8 @@ impl Definition {
         }
     }
 
-    pub(crate) fn check_volumes(&self) -> Result<(), Wrong> {
-        let wrong = |why: String| Err(Wrong(why));
+    pub(crate) fn check_volumes(&self) -> Result<(), ValidationError> {
+        let wrong = |why: String| Err(ValidationError(why));
         if self.volume.is_empty() {
             let why =
                 "`sync_replies` applies only to a `volume` or to `files`: add one, or remove it";

@@ -1,7 +1,7 @@
 //! A ring's records in the cluster's registry.
 //!
 //! ```text
-//! .quorate/app/NAME/on/NODE    membership: a Seat, while the node's program accepts partitions
+//! .quorate/app/NAME/on/NODE    membership: a RingMember, while the node's program accepts partitions
 //! .quorate/app/NAME/own/P      a partition's owner: an Owner. Its revision is the fencing token
 //! .quorate/app/NAME/word/P     the note that a partition's last owner left for the next, as text
 //! .quorate/app/NAME/data/P     the Location of a partition's directory
@@ -67,7 +67,7 @@ impl RingKey {
 /// A node's membership in a ring: its program accepts partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Seat {
+pub struct RingMember {
     /// The program's address, for clients that look up a partition's owner.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
@@ -86,7 +86,7 @@ pub struct Owner {
 /// A ring's members and partition owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    seats: BTreeMap<NodeId, Seat>,
+    seats: BTreeMap<NodeId, RingMember>,
     owners: BTreeMap<Partition, Owner>,
     locations: BTreeMap<Partition, Location>,
 }
@@ -104,7 +104,7 @@ impl Members {
 
     /// Returns a node's membership record, if it is a member.
     #[must_use]
-    pub fn seat(&self, node: NodeId) -> Option<&Seat> {
+    pub fn seat(&self, node: NodeId) -> Option<&RingMember> {
         self.seats.get(&node)
     }
 

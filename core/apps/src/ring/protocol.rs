@@ -15,7 +15,7 @@ use core::fmt;
 use core::str::FromStr;
 
 use super::{MAX_PARTITIONS, Partition};
-use crate::values::Wrong;
+use crate::values::ValidationError;
 
 /// Maximum length of a partition's note, in bytes.
 pub const MAX_WORD_BYTES: usize = 4_096;
@@ -74,14 +74,14 @@ pub enum FromProgram {
 }
 
 impl FromStr for FromProgram {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(line: &str) -> Result<FromProgram, Wrong> {
+    fn from_str(line: &str) -> Result<FromProgram, ValidationError> {
         let (verb, rest) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
         let (first, note) = rest.trim_start().split_once(' ').unwrap_or((rest.trim_start(), ""));
         let note = note.trim_start();
         if note.len() > MAX_WORD_BYTES {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "a partition's note can have at most {MAX_WORD_BYTES} bytes: store the data \
                  elsewhere and put its location in the note"
             )));
@@ -99,7 +99,7 @@ impl FromStr for FromProgram {
             }
             _ => {
                 let excerpt: String = line.chars().take(80).collect();
-                Err(Wrong(format!(
+                Err(ValidationError(format!(
                     "`{}` is not a valid message: expected `released PARTITION [TEXT]`, `note \
                      PARTITION TEXT` or `address HOST:PORT`",
                     excerpt.escape_debug()

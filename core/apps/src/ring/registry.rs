@@ -4,7 +4,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-pub use crate::record::ring::{Members, Owner, RingKey, Seat};
+pub use crate::record::ring::{Members, Owner, RingKey, RingMember};
 
 /// An atomic registry transaction. It runs under the node's membership lock, and `leased` keys are
 /// attached to that lock's lease.

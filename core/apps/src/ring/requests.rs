@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use super::registry::{Owner, RingKey, Seat, Step, Write};
+use super::registry::{Owner, RingKey, RingMember, Step, Write};
 use super::{
     BATCH, MISMATCH_GRACE_MS, Partition, PartitionStage, ProgramState, RegistryRequest, Ring,
     RingContext, table,
@@ -67,7 +67,7 @@ impl Ring {
         let mut write = Write::default();
         match request {
             RegistryRequest::Sit(Some(address)) => {
-                let value = encode(&Seat { address: address.clone() });
+                let value = encode(&RingMember { address: address.clone() });
                 write.then.push(Step::Put {
                     key: key(RingKey::Seat(here.me)),
                     value,

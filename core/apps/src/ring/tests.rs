@@ -3,7 +3,7 @@
 
 use alloc::vec;
 
-use super::registry::{RingKey, Seat, Step};
+use super::registry::{RingKey, RingMember, Step};
 use super::*;
 use crate::definition::Definition;
 use crate::record::{App, Key, Table};
@@ -44,8 +44,8 @@ impl RingFixture {
         let mut one = RingFixture::new();
         let (run, _) = one.next_request().expect("the node asks to join the ring");
         one.answer(run, 9, true, vec![]);
-        one.put(RingKey::Seat(ME), &Seat::default());
-        one.put(RingKey::Seat(OTHER), &Seat::default());
+        one.put(RingKey::Seat(ME), &RingMember::default());
+        one.put(RingKey::Seat(OTHER), &RingMember::default());
         one
     }
 
@@ -201,7 +201,7 @@ fn the_partitions_of_a_node_that_is_still_to_come_wait_for_it() {
     let mut one = RingFixture::new();
     let (run, _) = one.next_request().unwrap();
     one.answer(run, 9, true, vec![]);
-    one.put(RingKey::Seat(ME), &Seat::default());
+    one.put(RingKey::Seat(ME), &RingMember::default());
     assert_eq!(one.claims(), [0, 2]);
     one.answer(2, 11, true, vec![None, None]);
     one.reconcile();

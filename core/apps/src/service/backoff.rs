@@ -3,7 +3,7 @@
 use alloc::format;
 use core::str::FromStr;
 
-use crate::values::{Span, Wrong};
+use crate::values::{Span, ValidationError};
 
 /// The default pause, in milliseconds.
 pub(super) const DEFAULT_MS: u64 = 50;
@@ -34,14 +34,14 @@ impl Default for Backoff {
 }
 
 impl FromStr for Backoff {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Backoff, Wrong> {
+    fn from_str(text: &str) -> Result<Backoff, ValidationError> {
         let (first, max) = text.split_once("..").unwrap_or((text, text));
         let Span(next_ms) = first.trim().parse()?;
         let Span(max_ms) = max.trim().parse()?;
         if next_ms == 0 || next_ms > max_ms || max_ms > MAX_PAUSE_MS {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "`{}` is not a valid backoff: give the first pause and the longest, from 1ms to {}, \
                  as in `100ms..2s`",
                 text.escape_debug(),

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Name, Ready, Span, Wrong, check_command};
+use crate::values::{Name, Ready, Span, ValidationError, check_command};
 
 /// Maximum number of named checks per application.
 pub const MAX_CHECKS: usize = 16;
@@ -80,13 +80,13 @@ impl HealthCheck {
 /// An application's named checks.
 pub type Checks = BTreeMap<Name, HealthCheck>;
 
-pub(crate) fn validate(checks: &Checks, is_container: bool) -> Result<(), Wrong> {
+pub(crate) fn validate(checks: &Checks, is_container: bool) -> Result<(), ValidationError> {
     if checks.len() > MAX_CHECKS {
-        return Err(Wrong(format!("`health` can have at most {MAX_CHECKS} checks")));
+        return Err(ValidationError(format!("`health` can have at most {MAX_CHECKS} checks")));
     }
     for (name, check) in checks {
         let key = format!("health.{name}");
-        let wrong = |why: &str| Err(Wrong(format!("`{key}`: {why}")));
+        let wrong = |why: &str| Err(ValidationError(format!("`{key}`: {why}")));
         match (&check.probe, &check.run[..], check.image) {
             (Some(Ready::Tcp(_) | Ready::Http { .. }), [], false) => {}
             (Some(_), [], false) => return wrong("`probe` must be \"tcp:PORT\" or an HTTP URL"),

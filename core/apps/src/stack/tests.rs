@@ -32,7 +32,7 @@ fn stacks_share_inner_ports_but_not_published_ones() {
     let view = with(stack("blog", r#"{"image":"a","ports":["2222/tcp"]}"#, ""));
     let check = |web, more| crate::deploy::admission::check(&view, &stack("wiki", web, more));
     assert_eq!(check(r#"{"image":"a","ports":["2222/udp"]}"#, ""), Ok(()));
-    let Wrong(why) = check(r#"{"image":"a","ports":["2222/tcp"]}"#, "").unwrap_err();
+    let ValidationError(why) = check(r#"{"image":"a","ports":["2222/tcp"]}"#, "").unwrap_err();
     assert!(why.contains("`blog` already has port 2222/tcp"), "{why}");
     let apart = r#""place":{"apart_from":["blog"]},"#;
     assert_eq!(check(r#"{"image":"a","ports":["2222/tcp"]}"#, apart), Ok(()));
@@ -49,7 +49,7 @@ fn stacks_share_inner_ports_but_not_published_ones() {
 fn commands_name_a_service() {
     let web = r#"{"image":"a"}"#;
     assert_eq!(stack("a", web, r#""release":["db","migrate"],"#).check(), Ok(()));
-    let Wrong(why) = stack("a", web, r#""release":["migrate"],"#).check().unwrap_err();
+    let ValidationError(why) = stack("a", web, r#""release":["migrate"],"#).check().unwrap_err();
     assert_eq!(why, "there is no service `migrate`: choose one of `db`, `web`");
     assert!(stack("a", web, r#""env":{"A":"b"},"#).check().is_err());
 }

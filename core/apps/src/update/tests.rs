@@ -9,7 +9,7 @@ fn version(program: &str, more: &str) -> Definition {
 const CANARY: &str = r#","update":{"strategy":"canary"}"#;
 
 /// Applies each definition in turn to a running `v1`.
-fn history(definitions: &[Definition]) -> Result<(App, Update), Wrong> {
+fn history(definitions: &[Definition]) -> Result<(App, Update), ValidationError> {
     let definition = version("v1", "");
     let mut records = (App { definition, build: 1, stopped: false, moved: None, zone: None }, None);
     for (revision, definition) in (2..).zip(definitions) {
@@ -58,7 +58,8 @@ fn invalid_policies_are_rejected_with_a_reason() {
         (r#""canaries":1"#, "applies only"),
         (r#""observe":"9s""#, "between 10s and 24h"),
     ] {
-        let Wrong(text) = version("v", &format!(r#","update":{{{policy}}}"#)).check().unwrap_err();
+        let ValidationError(text) =
+            version("v", &format!(r#","update":{{{policy}}}"#)).check().unwrap_err();
         assert!(text.contains(why), "{text}");
     }
 }

@@ -7,7 +7,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Wrong, as_text};
+use crate::values::{ValidationError, as_text};
 
 /// Maximum length of a secret's name, in bytes.
 const MAX_NAME_BYTES: usize = 128;
@@ -40,9 +40,9 @@ impl fmt::Display for SecretName {
 }
 
 impl FromStr for SecretName {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<SecretName, Wrong> {
+    fn from_str(text: &str) -> Result<SecretName, ValidationError> {
         let is_word = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         let begins_well = text.starts_with(|first: char| !first.is_ascii_digit());
         let is_reserved = text.starts_with("QUORATE_") || text == "NOTIFY_SOCKET";
@@ -50,7 +50,7 @@ impl FromStr for SecretName {
             return Ok(SecretName(text.into()));
         }
         // The text is not quoted, because it may be `NAME=value`.
-        Err(Wrong(
+        Err(ValidationError(
             "a secret's name consists of letters, digits and `_`, as in SMTP_PASSWORD, and does not \
              begin with a digit or `QUORATE_`. Its value is given separately"
                 .into(),

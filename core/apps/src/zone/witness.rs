@@ -57,7 +57,7 @@ use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, Gate, Zone, ZoneAnnouncement, ZoneId};
-use crate::values::{Name, Span, Wrong};
+use crate::values::{Name, Span, ValidationError};
 
 /// Minimum and maximum [`Terms::ttl`]. With a shorter one, the remainder of a lease would be too
 /// short for a virtual IP's lifetime.
@@ -96,17 +96,17 @@ impl Terms {
     /// # Errors
     ///
     /// Returns the invalid setting and its allowed range.
-    pub fn check(&self) -> Result<(), Wrong> {
+    pub fn check(&self) -> Result<(), ValidationError> {
         let [least, most] = TTL;
         if !(least..=most).contains(&self.ttl) {
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "a witness's ttl must be {least} to {most}, not {}",
                 self.ttl
             )));
         }
         if self.lag < least {
             let lag = self.lag;
-            return Err(Wrong(format!(
+            return Err(ValidationError(format!(
                 "with a lag of {lag} no replica would be recent enough: allow {least} or more"
             )));
         }

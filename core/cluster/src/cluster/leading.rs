@@ -8,7 +8,7 @@ use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId, Time, earliest};
 
 use super::dedup::PriorOutcome;
-use super::message::{Answer, Error, Event, Forwarded, Read, Request, Seat};
+use super::message::{Answer, Error, Event, Forwarded, MemberRole, Read, Request};
 use super::proposals::{PendingProposal, ProposalKind, Requester};
 use super::{BEAT_MS, COLLECT_MS, Cluster, MAX_WAITING, REPEAT_MS, RETRY_MS, Step};
 use crate::log::{self, Ballot, Position};
@@ -71,7 +71,7 @@ pub(super) struct Leading {
 pub(super) struct Newcomer {
     pub(super) asker: Requester,
     pub(super) node: NodeId,
-    pub(super) seat: Seat,
+    pub(super) seat: MemberRole,
     pub(super) deadline: Time,
 }
 

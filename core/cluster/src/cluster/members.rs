@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use quorate_machine::{Input, Machine, NodeId, Time};
 
 use super::leading::{Newcomer, ProposalBatch};
-use super::message::{Body, ClusterId, Error, Event, Halt, Message, Record, Request, Seat};
+use super::message::{Body, ClusterId, Error, Event, Halt, MemberRole, Message, Record, Request};
 use super::proposals::Requester;
 use super::{CAUGHT_UP, Cluster, HELLO_MS, Health, Role, Step};
 use crate::log::{self, Log, MAX_MEMBERS, Members};
@@ -28,7 +28,7 @@ enum Plan {
     /// Mark the learner for promotion to voter once it has caught up.
     Aspire(NodeId),
     /// All entries have been proposed. Wait for the new member to join.
-    Await(NodeId, Seat),
+    Await(NodeId, MemberRole),
     /// Dissolve the cluster.
     Dissolve,
     /// Raise the feature level to this number.
@@ -246,7 +246,7 @@ impl Cluster {
     /// the node and removes it again. An established voter is not removed automatically: the
     /// operator must decide about the entries that it acknowledged.
     pub(super) fn on_elsewhere(&mut self, step: &mut Step<'_>, from: NodeId) {
-        let learns = seat(self.log.members(), &from) == Some(Seat::Learner);
+        let learns = seat(self.log.members(), &from) == Some(MemberRole::Learner);
         let Some(leading) = &mut self.leading else { return };
         let added = leading.newcomers.extract_if(.., |newcomer| newcomer.node == from);
         let mut askers: Vec<Requester> = added.map(|newcomer| newcomer.asker).collect();
@@ -377,7 +377,7 @@ impl Cluster {
 
     /// Moves the requester at the front of the queue to the newcomers list, so that later changes
     /// need not wait for the node to join.
-    fn await_newcomer(&mut self, node: NodeId, seat: Seat) {
+    fn await_newcomer(&mut self, node: NodeId, seat: MemberRole) {
         let Some(leading) = &mut self.leading else { return };
         if let Some((asker, _, deadline)) = leading.changes.front() {
             leading.newcomers.push(Newcomer { asker: *asker, node, seat, deadline: *deadline });
@@ -520,16 +520,16 @@ impl Cluster {
             }
             Request::Promote { node } => match seat(members, &node) {
                 None => Plan::Refuse(Error::NotAMember(node)),
-                Some(Seat::Voter) => Plan::Done,
-                Some(Seat::Witness) => Plan::Refuse(Error::WrongSeat(node)),
-                Some(Seat::Learner) if self.lag(&node) > CAUGHT_UP::get() => {
+                Some(MemberRole::Voter) => Plan::Done,
+                Some(MemberRole::Witness) => Plan::Refuse(Error::WrongSeat(node)),
+                Some(MemberRole::Learner) if self.lag(&node) > CAUGHT_UP::get() => {
                     let entries = self.lag(&node).min(self.log.last().index);
                     Plan::Refuse(Error::Behind { entries })
                 }
-                Some(Seat::Learner) if self.is_silent(step.cx.now, &node) => {
+                Some(MemberRole::Learner) if self.is_silent(step.cx.now, &node) => {
                     Plan::Refuse(Error::Unreachable(node))
                 }
-                Some(Seat::Learner) => Plan::Change(promoted(members, node)),
+                Some(MemberRole::Learner) => Plan::Change(promoted(members, node)),
             },
             Request::Dissolve if members.all().count() > 1 => Plan::Refuse(Error::OthersTakePart),
             Request::Dissolve => Plan::Dissolve,
@@ -544,12 +544,18 @@ impl Cluster {
         }
     }
 
-    fn plan_to_add(&self, step: &Step<'_>, node: NodeId, wanted: Seat, has_started: bool) -> Plan {
+    fn plan_to_add(
+        &self,
+        step: &Step<'_>,
+        node: NodeId,
+        wanted: MemberRole,
+        has_started: bool,
+    ) -> Plan {
         let members = self.log.members();
         let aspires = self.registry.aspirants().contains(&node);
         match (seat(members, &node), wanted) {
-            (Some(Seat::Learner), Seat::Voter) if aspires => Plan::Await(node, wanted),
-            (Some(Seat::Learner), Seat::Voter) => Plan::Aspire(node),
+            (Some(MemberRole::Learner), MemberRole::Voter) if aspires => Plan::Await(node, wanted),
+            (Some(MemberRole::Learner), MemberRole::Voter) => Plan::Aspire(node),
             (Some(seat), wanted) if seat == wanted && has_started => Plan::Await(node, wanted),
             (Some(seat), wanted) if seat == wanted => Plan::Done,
             (Some(_), _) => Plan::Refuse(Error::OtherSeat(node)),
@@ -564,14 +570,14 @@ impl Cluster {
             }
             // A witness counts towards the quorum immediately. Adding one that belongs to another
             // cluster could block all further commits.
-            (None, Seat::Witness) if !self.can_join(node) => Plan::Call(node),
-            (None, Seat::Witness) => {
+            (None, MemberRole::Witness) if !self.can_join(node) => Plan::Call(node),
+            (None, MemberRole::Witness) => {
                 let mut members = members.clone();
                 members.voters.insert(node);
                 members.witnesses.insert(node);
                 Plan::Change(members)
             }
-            (None, Seat::Voter | Seat::Learner) => {
+            (None, MemberRole::Voter | MemberRole::Learner) => {
                 let mut members = members.clone();
                 members.learners.insert(node);
                 Plan::Change(members)
@@ -655,20 +661,20 @@ impl Cluster {
         match seat(self.log.members(), &self.me) {
             _ if self.id.is_none() => Role::Outside,
             _ if self.leading.is_some() => Role::Leader,
-            Some(Seat::Voter) => Role::Follower,
-            Some(Seat::Witness) => Role::Witness,
-            Some(Seat::Learner) | None => Role::Learner,
+            Some(MemberRole::Voter) => Role::Follower,
+            Some(MemberRole::Witness) => Role::Witness,
+            Some(MemberRole::Learner) | None => Role::Learner,
         }
     }
 }
 
-pub(super) fn seat(members: &Members, node: &NodeId) -> Option<Seat> {
+pub(super) fn seat(members: &Members, node: &NodeId) -> Option<MemberRole> {
     if members.witnesses.contains(node) {
-        Some(Seat::Witness)
+        Some(MemberRole::Witness)
     } else if members.voters.contains(node) {
-        Some(Seat::Voter)
+        Some(MemberRole::Voter)
     } else if members.learners.contains(node) {
-        Some(Seat::Learner)
+        Some(MemberRole::Learner)
     } else {
         None
     }

@@ -191,7 +191,7 @@ pub enum Request {
         /// The node to add.
         node: NodeId,
         /// The node's role.
-        seat: Seat,
+        seat: MemberRole,
     },
     /// Removes a member. Answered once the removal is committed.
     Remove {
@@ -237,7 +237,7 @@ impl Request {
 
 /// The role of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Seat {
+pub enum MemberRole {
     /// Votes, stores data and can become leader.
     Voter,
     /// Votes, but stores no data and never becomes leader.

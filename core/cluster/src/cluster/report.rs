@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::message::{ClusterId, Health, Seat};
+use super::message::{ClusterId, Health, MemberRole};
 use crate::log::{Ballot, Repair, Stranded};
 
 /// A node's view of its cluster, for status output and metrics.
@@ -166,7 +166,7 @@ pub struct MemberStatus {
     /// The member's node id.
     pub node: NodeId,
     /// The member's role.
-    pub seat: Seat,
+    pub seat: MemberRole,
     /// Whether the member is a learner that will be promoted to voter once it has caught up.
     pub aspires: bool,
     /// The index up to which the member's durable log matches the leader's. Only the leader knows

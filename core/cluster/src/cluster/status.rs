@@ -3,7 +3,7 @@
 use quorate_machine::NodeId;
 
 use super::members::seat;
-use super::message::{Reach, Seat};
+use super::message::{MemberRole, Reach};
 use super::report::{MemberStatus, Status};
 use super::{Cluster, SILENT_TIMEOUTS};
 use crate::registry::{Query, Refusal, Reply};
@@ -16,7 +16,7 @@ impl Cluster {
         let (keys, bytes) = self.registry.size();
         let member = |node: NodeId| MemberStatus {
             node,
-            seat: seat(self.log.members(), &node).unwrap_or(Seat::Learner),
+            seat: seat(self.log.members(), &node).unwrap_or(MemberRole::Learner),
             aspires: self.registry.aspirants().contains(&node),
             matched: match node == me && self.leading.is_some() {
                 true => Some(self.log.last().index),

@@ -155,7 +155,7 @@ fn a_silent_member_is_unreachable() {
 fn two_voters_and_a_witness_survive_the_loss_of_the_leader() {
     let mut net = Net::new(3, Config::default());
     net.create_cluster(2);
-    let add = Request::Add { node: id(2), seat: Seat::Witness };
+    let add = Request::Add { node: id(2), seat: MemberRole::Witness };
     assert!(net.ask(0, 5_000, add).is_ok());
     net.run_ms(1_000);
     let leader = net.leader();
@@ -266,10 +266,10 @@ fn members_come_and_go_one_step_at_a_time() {
     let mut net = Net::new(5, Config::default());
     net.create_cluster(3);
     let add = |n, seat| Request::Add { node: id(n), seat };
-    assert!(net.ask(1, 5_000, add(3, Seat::Learner)).is_ok());
+    assert!(net.ask(1, 5_000, add(3, MemberRole::Learner)).is_ok());
     assert_eq!(net.hosts[3].cluster.role(), Role::Learner, "the new member knows its role");
-    assert!(net.ask(2, 5_000, add(4, Seat::Witness)).is_ok());
-    assert!(net.ask(1, 5_000, add(3, Seat::Learner)).is_ok(), "adding a node is idempotent");
+    assert!(net.ask(2, 5_000, add(4, MemberRole::Witness)).is_ok());
+    assert!(net.ask(1, 5_000, add(3, MemberRole::Learner)).is_ok(), "adding a node is idempotent");
     net.run_ms(500);
     assert_eq!(net.hosts[4].cluster.role(), Role::Witness);
     assert_eq!(net.hosts[3].cluster.role(), Role::Learner);
@@ -277,7 +277,7 @@ fn members_come_and_go_one_step_at_a_time() {
     assert_eq!(net.get(4, "k", Read::Local), Err(Error::WrongSeat(id(4))));
     net.run_ms(100);
     assert_eq!(net.get(3, "k", Read::Local), Ok(Some(b("v"))));
-    assert_eq!(net.ask(0, 5_000, add(3, Seat::Witness)), Err(Error::OtherSeat(id(3))));
+    assert_eq!(net.ask(0, 5_000, add(3, MemberRole::Witness)), Err(Error::OtherSeat(id(3))));
     assert!(net.ask(0, 5_000, Request::Promote { node: id(3) }).is_ok());
     assert_eq!(net.hosts[0].cluster.log().members().voters.len(), 5);
     // Two concurrent removals, then a repeated one.
@@ -293,7 +293,7 @@ fn members_come_and_go_one_step_at_a_time() {
     );
     assert_eq!(net.put(3, "k"), Err(Error::NoCluster));
     // The node is added again, with no state from its earlier membership.
-    assert!(net.ask(0, 5_000, add(4, Seat::Voter)).is_ok());
+    assert!(net.ask(0, 5_000, add(4, MemberRole::Voter)).is_ok());
     net.run_ms(1_000);
     assert_eq!(net.hosts[4].cluster.role(), Role::Follower);
     assert_eq!(net.get(4, "k", Read::Local), Ok(Some(b("v"))));
@@ -350,7 +350,7 @@ fn a_node_removed_while_disconnected_is_notified() {
     net.isolate(removed, false);
     net.run_ms(2 * HELLO_MS);
     assert_eq!(net.hosts[removed].cluster.id(), None);
-    let unreachable = Request::Add { node: id(removed), seat: Seat::Voter };
+    let unreachable = Request::Add { node: id(removed), seat: MemberRole::Voter };
     net.isolate(removed, true);
     assert_eq!(net.ask(leader, 5_000, unreachable), Err(Error::Unreachable(id(removed))));
 }
@@ -386,7 +386,7 @@ fn a_newcomer_and_a_restarted_node_have_the_state_from_snapshots() {
     net.run_ms(100);
     assert!(net.hosts.iter().take(3).all(|host| host.cluster.status().counters.compactions > 0));
     assert!(net.hosts[0].begins > 0, "old records can be deleted");
-    assert!(net.ask(0, 5_000, Request::Add { node: id(3), seat: Seat::Voter }).is_ok());
+    assert!(net.ask(0, 5_000, Request::Add { node: id(3), seat: MemberRole::Voter }).is_ok());
     net.run_ms(2_000);
     net.assert_equal();
     (0..4).for_each(|n| net.crash(n));
@@ -458,7 +458,7 @@ fn a_watch_works_on_any_node_and_resumes_after_a_restart() {
 fn learners_and_witnesses_detect_a_dead_leader() {
     let mut net = Net::new(3, Config::default());
     net.create_cluster(1);
-    for (n, seat) in [(1, Seat::Learner), (2, Seat::Witness)] {
+    for (n, seat) in [(1, MemberRole::Learner), (2, MemberRole::Witness)] {
         assert!(net.ask(0, 5_000, Request::Add { node: id(n), seat }).is_ok());
     }
     net.run_ms(1_000);
@@ -481,7 +481,7 @@ fn learners_and_witnesses_detect_a_dead_leader() {
 /// Two nodes each create their own cluster, and the first tries to add the second.
 #[test]
 fn a_node_must_dissolve_its_own_cluster_before_joining_another() {
-    for seat in [Seat::Voter, Seat::Learner, Seat::Witness] {
+    for seat in [MemberRole::Voter, MemberRole::Learner, MemberRole::Witness] {
         let mut net = Net::new(2, Config::default());
         net.step(0, Input::Command(Command::Init { ticket: 0 }));
         net.step(1, Input::Command(Command::Init { ticket: 0 }));
@@ -589,12 +589,12 @@ fn promotion_waits_for_a_leadership_transfer() {
     net.create_cluster(3);
     let leader = net.leader();
     let to = (leader + 1) % 3;
-    net.send(leader, 2_000, Request::Add { node: id(3), seat: Seat::Learner });
+    net.send(leader, 2_000, Request::Add { node: id(3), seat: MemberRole::Learner });
     net.run_ms(500);
     net.isolate(to, true);
     net.send(leader, 2_000, Request::Change(put("k", "v")));
     net.send(leader, 2_000, Request::HandOver { to: Some(id(to)) });
-    net.send(leader, 2_000, Request::Add { node: id(3), seat: Seat::Voter });
+    net.send(leader, 2_000, Request::Add { node: id(3), seat: MemberRole::Voter });
     net.isolate(to, false);
     net.run_ms(3_000);
     assert!(net.hosts[leader].cluster.log().members().voters.contains(&id(3)));

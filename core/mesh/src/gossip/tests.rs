@@ -18,8 +18,8 @@ fn peer(n: u8) -> NodeId {
     NodeId([n; 32])
 }
 
-fn among(peers: &[u8]) -> Spread {
-    let mut spread = Spread::default();
+fn among(peers: &[u8]) -> Gossip {
+    let mut spread = Gossip::default();
     peers.iter().for_each(|n| spread.open(peer(*n)));
     spread
 }
@@ -54,12 +54,12 @@ fn a_large_batch_is_synced_instead_of_pushed() {
     assert!(is_pushed(1, MAX_NEWS_BYTES + 1));
 }
 
-fn spread() -> Spread {
+fn spread() -> Gossip {
     among(&[2, 3])
 }
 
 /// Delivers an entry from `from`, and returns the peers to which it is pushed.
-fn deliver(spread: &mut Spread, from: NodeId, height: u64, now: Time) -> Vec<NodeId> {
+fn deliver(spread: &mut Gossip, from: NodeId, height: u64, now: Time) -> Vec<NodeId> {
     let cx = Cx { me: ME, now, wall: WallTime(0), entropy: 5_000 };
     spread.pass_on((AUTHOR, height), from, true, cx)
 }
@@ -74,7 +74,7 @@ fn brief(to: NodeId, height: u64) -> Due {
 
 /// Makes Ben the tree parent by delivering two entries from him. Also returns the time from which
 /// he can be replaced.
-fn with_parent_ben() -> (Spread, Time) {
+fn with_parent_ben() -> (Gossip, Time) {
     let mut spread = spread();
     deliver(&mut spread, BEN, 1, NOW);
     deliver(&mut spread, BEN, 2, NOW);
@@ -231,7 +231,7 @@ fn trees_are_bounded_and_expire_when_idle() {
 }
 
 /// Ben's round-trip time is 2 ms, and Cleo's is 202 ms.
-fn ben_near_cleo_far() -> Spread {
+fn ben_near_cleo_far() -> Gossip {
     let mut spread = spread();
     spread.measured(&BEN, 2_000);
     spread.measured(&CLEO, 202_000);

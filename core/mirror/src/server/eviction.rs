@@ -13,8 +13,8 @@ use crate::statement::{Notice, Signed, Statement};
 impl Server {
     /// Runs eviction if usage is above the high watermark.
     pub(super) fn collect_if_needed(&mut self, step: &mut StepContext<'_>) {
-        if self.surveyed && self.books.is_crowded() {
-            self.collect(step, self.books.terms().low_bytes());
+        if self.surveyed && self.accounting.is_crowded() {
+            self.collect(step, self.accounting.terms().low_bytes());
         }
     }
 
@@ -23,7 +23,7 @@ impl Server {
         if !self.surveyed {
             return;
         }
-        let plan = self.books.plan(low_bytes);
+        let plan = self.accounting.plan(low_bytes);
         self.collections += u64::from(!plan.is_empty());
         for going in plan {
             match going.owner {
@@ -34,7 +34,7 @@ impl Server {
                 None => {
                     // Notify the store's former owners.
                     let had = self
-                        .books
+                        .accounting
                         .get(&going.store)
                         .map(|mirrored| mirrored.leases.keys().copied());
                     let had: Vec<NodeId> = had.into_iter().flatten().collect();
@@ -44,7 +44,7 @@ impl Server {
                     }
                 }
             }
-            if self.books.get(&going.store).is_some_and(|mirrored| !mirrored.is_leased()) {
+            if self.accounting.get(&going.store).is_some_and(|mirrored| !mirrored.is_leased()) {
                 self.mark_for_removal(step, going.store, going.reason);
             }
         }
@@ -53,7 +53,7 @@ impl Server {
     /// Records an eviction and notifies the owner if it is connected.
     pub(super) fn record_eviction(&mut self, step: &mut StepContext<'_>, going: Going) {
         let Going { store, owner, reason, .. } = going;
-        let bytes = self.books.get(&store).map_or(0, |mirrored| mirrored.bytes);
+        let bytes = self.accounting.get(&store).map_or(0, |mirrored| mirrored.bytes);
         let (serial, at, is_notified) = (self.next_eviction, step.cx.wall, owner.is_none());
         let eviction = Eviction { serial, store, owner, reason, bytes, at, told: is_notified };
         // Drop the oldest record first. In the other order, a crash in between would leave the list

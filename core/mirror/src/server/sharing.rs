@@ -13,9 +13,10 @@ use crate::message::Body;
 
 impl Server {
     pub(crate) fn admissions(&self) -> Admissions {
-        let members = self.members.iter().filter(|member| self.books.account(member).is_some());
+        let members =
+            self.members.iter().filter(|member| self.accounting.account(member).is_some());
         Admissions {
-            trusted: self.books.trusted().clone(),
+            trusted: self.accounting.trusted().clone(),
             tokens: self.tokens.clone(),
             members: members.copied().collect(),
         }
@@ -23,13 +24,14 @@ impl Server {
 
     pub(crate) fn leases(&self, at_ms: u64) -> Leases {
         let with_quota =
-            |(owner, lease)| Some((owner, lease, self.books.account(&owner)?.quota_bytes));
+            |(owner, lease)| Some((owner, lease, self.accounting.account(&owner)?.quota_bytes));
         let export = |store: &MirroredStore| LeasedStore {
             founding: store.founding,
             contacts: store.contacts.clone(),
             leases: store.owners().filter_map(with_quota).collect(),
         };
-        let leased = self.books.stores().map(|(_, store)| store).filter(|store| store.is_leased());
+        let leased =
+            self.accounting.stores().map(|(_, store)| store).filter(|store| store.is_leased());
         Leases { at_ms, stores: leased.map(export).collect() }
     }
 

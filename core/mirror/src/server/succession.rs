@@ -13,7 +13,7 @@ use crate::StepContext;
 
 impl Server {
     pub(super) fn on_members(&mut self, store: Hash, excluded: Vec<NodeId>, members: Vec<NodeId>) {
-        if self.books.get(&store).is_none() {
+        if self.accounting.get(&store).is_none() {
             return;
         }
         self.store_members.insert(store, members);
@@ -30,7 +30,8 @@ impl Server {
 
     /// Returns the owners that were removed from a store of which `peer` is still a member.
     fn predecessors(&self, peer: &NodeId) -> Vec<NodeId> {
-        let stays = |store: &Hash| self.books.get(store).is_some_and(|it| it.leaving.is_none());
+        let stays =
+            |store: &Hash| self.accounting.get(store).is_some_and(|it| it.leaving.is_none());
         let removals = self.excluded.iter();
         let removals = removals.filter(|(store, _)| stays(store) && self.is_member(peer, store));
         let owners = removals.flat_map(|(_, owners)| owners.iter().copied());
@@ -57,7 +58,7 @@ impl Server {
 
     /// Returns the predecessors of `peer` that have or had a lease on `store`, if it is a member of that.
     pub(super) fn predecessors_at(&self, peer: &NodeId, store: &Hash) -> Vec<NodeId> {
-        let mirrored = self.books.get(store).filter(|_| self.is_member(peer, store));
+        let mirrored = self.accounting.get(store).filter(|_| self.is_member(peer, store));
         let mut owners = self.predecessors(peer);
         owners.retain(|owner| mirrored.is_some_and(|it| it.leases.contains_key(owner)));
         owners
@@ -66,7 +67,7 @@ impl Server {
     /// Returns another member that has a lease of its own on `store`, if `peer` is a successor. Then
     /// nothing lapses, so `peer` gets a receipt for that lease instead of a refusal.
     pub(super) fn remaining_owner(&self, peer: &NodeId, store: &Hash) -> Option<NodeId> {
-        let mirrored = self.books.get(store).filter(|_| self.is_successor(peer, store))?;
+        let mirrored = self.accounting.get(store).filter(|_| self.is_successor(peer, store))?;
         let mut owners = mirrored.owners().map(|(owner, _)| owner);
         owners.find(|owner| owner != peer && self.is_member(owner, store))
     }

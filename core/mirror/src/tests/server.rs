@@ -89,7 +89,7 @@ impl MirrorFixture {
     }
 
     fn is_leased(&self, n: u8, store: u8) -> bool {
-        let mirrored = self.machine.books().unwrap().get(&founding(store).store());
+        let mirrored = self.machine.accounting().unwrap().get(&founding(store).store());
         mirrored.is_some_and(|mirrored| mirrored.owners().any(|(of, _)| of == owner(n)))
     }
 
@@ -157,7 +157,7 @@ fn each_request_gets_a_lease_or_a_refusal() {
         assert_eq!(mirror.request_lease(owner(from), store, token), refusal, "{from} for {store}");
         assert_eq!(mirror.is_leased(from, store), refusal.is_none());
     }
-    let quota = |n| mirror.machine.books().unwrap().account(&owner(n)).unwrap().quota_bytes;
+    let quota = |n| mirror.machine.accounting().unwrap().account(&owner(n)).unwrap().quota_bytes;
     assert_eq!([1, 4].map(quota), [TERMS.owner_quota_bytes, 5 * UNIT]);
     let entitled = [1, 3, 4, 6].map(|n| mirror.machine.lets_in(&owner(n)));
     let (trusted, token) = (Some(Entitled::Trusted), Some(Entitled::Token));
@@ -202,7 +202,7 @@ fn any_remaining_member_renews_the_leases_of_a_removed_owner_within_its_quota() 
     }
     assert_eq!(mirror.request_lease(owner(5), 2, None), None);
     assert!(mirror.is_leased(1, 2), "a new store is charged to the same owner");
-    assert_eq!(mirror.machine.books().unwrap().reserved_bytes(), TERMS.owner_quota_bytes);
+    assert_eq!(mirror.machine.accounting().unwrap().reserved_bytes(), TERMS.owner_quota_bytes);
     assert_eq!(mirror.request_lease(owner(6), 1, None), Some(Refusal::NotTrusted));
 
     // The removed owner cannot end the hosting, but the operator can.
@@ -386,7 +386,7 @@ fn a_renewal_is_persisted_only_if_it_changes_the_lease_enough() {
         let (founding, contacts) = (founding(1), Vec::new());
         let request = Message::Ask { serial: 7, founding, contacts, priority, token: None };
         mirror.receive(owner(1), request);
-        let mirrored = mirror.machine.books().unwrap().get(&founding.store()).unwrap();
+        let mirrored = mirror.machine.accounting().unwrap().get(&founding.store()).unwrap();
         let lease = mirrored.leases[&owner(1)];
         (lease.priority, lease.until_ms)
     };
@@ -410,7 +410,7 @@ fn a_size_limit_is_sent_whenever_it_changes() {
     };
     let limit = |mirror: &MirrorFixture, n| {
         let store = founding(n).store();
-        (store, mirror.machine.books().unwrap().limit_bytes(&store))
+        (store, mirror.machine.accounting().unwrap().limit_bytes(&store))
     };
     mirror.request_lease(owner(1), 1, None);
     assert_eq!(sent_limits(&mirror), [], "the first limit is sent with the store itself");
@@ -442,7 +442,7 @@ fn a_replacement_honours_the_trust_and_the_leases_of_its_predecessor() {
     new.command(Command::TakeOver(grants.clone().into()));
     new.command(Command::Surveyed);
     assert!(new.events.iter().any(|event| matches!(event, Event::Keep { .. })));
-    assert_eq!(new.machine.books().unwrap().account(&owner(3)).unwrap().quota_bytes, 5 * UNIT);
+    assert_eq!(new.machine.accounting().unwrap().account(&owner(3)).unwrap().quota_bytes, 5 * UNIT);
     new.advance(LEASE_MS / 2 - 1);
     assert!(new.is_leased(3, 1));
     new.advance(1);

@@ -22,7 +22,7 @@ use quorate_runtime_tokio::Node;
 use tracing::{info, warn};
 
 use super::audit::{self, Initiator};
-use super::handles::Hosted;
+use super::handles::NodeHandles;
 use super::owner::{self, Owner};
 use super::protocol::Failure;
 use super::protocol::token::{Rate, TokenDoc};
@@ -136,9 +136,14 @@ impl Caller {
     }
 
     /// Audits a request that the policy has denied. `operation` is its id in the OpenAPI document.
-    pub async fn audit_denial(&self, hosted: &Hosted, from: Initiator, operation: &'static str) {
+    pub async fn audit_denial(
+        &self,
+        handles: &NodeHandles,
+        from: Initiator,
+        operation: &'static str,
+    ) {
         if trail(self.principal(), Permission::Known, true) == Trail::Record {
-            audit::denied(hosted, from.by(self.actor()), operation).await;
+            audit::denied(handles, from.by(self.actor()), operation).await;
         }
     }
 

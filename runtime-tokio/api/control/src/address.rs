@@ -14,7 +14,7 @@ use quorate_runtime_tokio::node::data_dir::distrust_log;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::Failure;
 
 const ADDRESS_FILE: &str = "address";
@@ -57,25 +57,25 @@ pub async fn check_original_is_gone(data: &Path, me: NodeId) -> Result<(), Failu
 }
 
 /// Returns once the original of this copy starts at its `former` address. The copy must then stop.
-pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failure {
-    let former = former.filter(|it| hosted.node.address() != Some(it));
+pub async fn watch_for_original(handles: NodeHandles, former: Option<String>) -> Failure {
+    let former = former.filter(|it| handles.node.address() != Some(it));
     bug!(copied_node_is_admitted => return pending().await);
-    let Some((former, backups)) = former.zip(hosted.backups.as_ref()) else {
+    let Some((former, backups)) = former.zip(handles.backups.as_ref()) else {
         return pending().await;
     };
     let mut doubts = 0;
     for _ in 0..MAX_PROBES {
         match timeout(PROBE_TIMEOUT, backups.streams().identify_other(&former)).await {
-            Ok(Some((node, false))) if node == hosted.node.id() => {
+            Ok(Some((node, false))) if node == handles.node.id() => {
                 // The next start then checks that address too.
-                if let Err(error) = write(&hosted.data, Some(&former)) {
+                if let Err(error) = write(&handles.data, Some(&former)) {
                     warn!(%error, "cannot save the original's address");
                 }
                 // Commands could write without a running node.
-                if let Err(error) = distrust_log(&hosted.data) {
+                if let Err(error) = distrust_log(&handles.data) {
                     warn!(%error, "cannot raise the write fence");
                 }
-                return duplicate(&hosted.data, &former);
+                return duplicate(&handles.data, &former);
             }
             // The address now belongs to this process, or to another node.
             Ok(Some(_)) if doubts == MAX_DOUBTS => break,
@@ -88,16 +88,19 @@ pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failu
 }
 
 /// Refuses to join if another process has this node's key, at the `address` that its ticket has for it.
-pub(crate) async fn check_is_only_guest(hosted: &Hosted, address: &str) -> Result<(), Failure> {
+pub(crate) async fn check_is_only_guest(
+    handles: &NodeHandles,
+    address: &str,
+) -> Result<(), Failure> {
     bug!(copied_node_is_admitted => return Ok(()));
     let answer = async {
-        match &hosted.backups {
+        match &handles.backups {
             Some(running) => running.streams().identify_other(address).await,
             None => identify(address).await.map(|node| (node, false)),
         }
     };
-    if timeout(PROBE_TIMEOUT, answer).await == Ok(Some((hosted.node.id(), false))) {
-        return Err(duplicate(&hosted.data, address));
+    if timeout(PROBE_TIMEOUT, answer).await == Ok(Some((handles.node.id(), false))) {
+        return Err(duplicate(&handles.data, address));
     }
     Ok(())
 }

@@ -46,10 +46,10 @@ use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
 
 use super::date::now_ms;
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::names;
 use super::nodes::{resolve, resolve_target};
-use super::protocol::app::{AppAnswer, AppAsk, NodeChange};
+use super::protocol::app::{AppAnswer, AppRequest, NodeChange};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::{failure, procedure_failure, refusal};
 use crate::boxed::boxed;
@@ -67,123 +67,125 @@ const ELECTION_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 pub(super) async fn answer(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     timeout_ms: u64,
-    request: AppAsk,
+    request: AppRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
     let timeout = Duration::from_millis(timeout_ms);
-    let registry = Registry::new(hosted.node.cluster().with_timeout(timeout));
-    let apps = Apps { hosted, registry, replies };
+    let registry = Registry::new(handles.node.cluster().with_timeout(timeout));
+    let apps = Apps { handles, registry, replies };
     dispatch(&apps, request).await
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm for each request")]
-async fn dispatch(apps: &Apps<'_>, request: AppAsk) -> Result<(), Failure> {
-    let hosted = apps.hosted;
+async fn dispatch(apps: &Apps<'_>, request: AppRequest) -> Result<(), Failure> {
+    let handles = apps.handles;
     match request {
-        AppAsk::Apply { mut definition, without, expected } => {
+        AppRequest::Apply { mut definition, without, expected } => {
             Box::pin(apps.seal_env(&mut definition, false)).await?;
             boxed(|| apps.apply(*definition, &without, expected)).await
         }
-        AppAsk::LimitCopies { nodes } => apps.limit_copies(nodes).await,
-        AppAsk::Renew { name } => apps.renew(&name).await,
-        AppAsk::Deploy { mut definition, without, origin, expected, dry_run } => {
+        AppRequest::LimitCopies { nodes } => apps.limit_copies(nodes).await,
+        AppRequest::Renew { name } => apps.renew(&name).await,
+        AppRequest::Deploy { mut definition, without, origin, expected, dry_run } => {
             Box::pin(apps.seal_env(&mut definition, dry_run)).await?;
             boxed(|| apps.deploy(*definition, None, &without, origin, expected, dry_run)).await
         }
-        AppAsk::DeployStack { definition, upload, origin, expected, dry_run } => {
+        AppRequest::DeployStack { definition, upload, origin, expected, dry_run } => {
             let without = &upload.answers.without;
             boxed(|| apps.deploy(*definition, Some(&upload), without, origin, expected, dry_run))
                 .await
         }
-        AppAsk::Project { name } => apps.send_project(&name).await,
-        AppAsk::ExportStack { name, to } => boxed(|| apps.export_stack(&name, to)).await,
-        AppAsk::Service { name, service, ask } => {
+        AppRequest::Project { name } => apps.send_project(&name).await,
+        AppRequest::ExportStack { name, to } => boxed(|| apps.export_stack(&name, to)).await,
+        AppRequest::Service { name, service, ask } => {
             boxed(|| apps.ask_service(&name, &service, ask)).await
         }
-        AppAsk::AwaitDeploy { name, number } => apps.await_deploy(&name, number).await,
-        AppAsk::AwaitReady { name, node } => apps.await_ready(&name, node).await,
-        AppAsk::History { name } => apps.history(&name).await,
-        AppAsk::Rollback { name } => boxed(|| apps.roll_back(&name, None)).await,
-        AppAsk::RollbackTo { name, number } => boxed(|| apps.roll_back(&name, Some(number))).await,
-        AppAsk::Rebalance { dry_run } => apps.rebalance(dry_run).await,
-        AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
-        AppAsk::Show { name } => apps.show(&name).await,
-        AppAsk::Explain { name } => apps.explain(&name).await,
-        AppAsk::Usage { name } => apps.usage(&name, None).await,
-        AppAsk::Traffic { name } => apps.traffic(&name).await,
-        AppAsk::AccessLog { name, lines, node, follow } => {
-            apps.access_log(&name, lines, requested(hosted, node).await?, follow).await
+        AppRequest::AwaitDeploy { name, number } => apps.await_deploy(&name, number).await,
+        AppRequest::AwaitReady { name, node } => apps.await_ready(&name, node).await,
+        AppRequest::History { name } => apps.history(&name).await,
+        AppRequest::Rollback { name } => boxed(|| apps.roll_back(&name, None)).await,
+        AppRequest::RollbackTo { name, number } => {
+            boxed(|| apps.roll_back(&name, Some(number))).await
         }
-        AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
-        AppAsk::Logs { name, lines, node, follow } => {
+        AppRequest::Rebalance { dry_run } => apps.rebalance(dry_run).await,
+        AppRequest::Status { name } => apps.status_with_moves(name.as_ref()).await,
+        AppRequest::Show { name } => apps.show(&name).await,
+        AppRequest::Explain { name } => apps.explain(&name).await,
+        AppRequest::Usage { name } => apps.usage(&name, None).await,
+        AppRequest::Traffic { name } => apps.traffic(&name).await,
+        AppRequest::AccessLog { name, lines, node, follow } => {
+            apps.access_log(&name, lines, requested(handles, node).await?, follow).await
+        }
+        AppRequest::Owner { name, key } => apps.owner(&name, &key).await,
+        AppRequest::Logs { name, lines, node, follow } => {
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
             apps.logs(
                 &logs::Log { app: &name, part: None },
                 lines,
-                requested(hosted, node).await?,
+                requested(handles, node).await?,
                 follow,
             )
             .await
         }
-        AppAsk::JobLogs { name, job, lines, node } => {
+        AppRequest::JobLogs { name, job, lines, node } => {
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
-            apps.job_logs(&name, job, lines, requested(hosted, node).await?).await
+            apps.job_logs(&name, job, lines, requested(handles, node).await?).await
         }
-        AppAsk::Exec { name, run, node } => {
-            apps.exec(&name, None, run, requested(hosted, node).await?, false).await
+        AppRequest::Exec { name, run, node } => {
+            apps.exec(&name, None, run, requested(handles, node).await?, false).await
         }
-        AppAsk::ExecInTerminal { name, run, node, service } => {
+        AppRequest::ExecInTerminal { name, run, node, service } => {
             if service.is_some() {
                 stacks::stack_of(&apps.view().await?, &name)?;
             }
-            apps.exec(&name, service.as_deref(), run, requested(hosted, node).await?, true).await
+            apps.exec(&name, service.as_deref(), run, requested(handles, node).await?, true).await
         }
-        AppAsk::Migrate { name, run } => boxed(|| apps.migrate(&name, run)).await,
-        AppAsk::Input { id, bytes } => apps.feed(id, &bytes.0).await,
-        AppAsk::Secrets => apps.list_secrets().await,
-        AppAsk::SetSecret { name, value } => apps.set_secret(&name, &value).await,
-        AppAsk::RemoveSecret { name } => apps.remove_secret(&name).await,
-        AppAsk::Move { name, node } => apps.request_move(&name, &node).await,
-        AppAsk::Restart { name } => apps.perform(&name, Action::Restart).await,
-        AppAsk::Stop { name } => apps.perform(&name, Action::Stop).await,
-        AppAsk::ForceStop { name, node } => apps.force_stops(name, node).await,
-        AppAsk::Start { name, force } => apps.start(&name, force).await,
-        AppAsk::Remove { name } => apps.remove(&name).await,
-        AppAsk::Restore { name, database, at_ms, from, yes } => {
+        AppRequest::Migrate { name, run } => boxed(|| apps.migrate(&name, run)).await,
+        AppRequest::Input { id, bytes } => apps.feed(id, &bytes.0).await,
+        AppRequest::Secrets => apps.list_secrets().await,
+        AppRequest::SetSecret { name, value } => apps.set_secret(&name, &value).await,
+        AppRequest::RemoveSecret { name } => apps.remove_secret(&name).await,
+        AppRequest::Move { name, node } => apps.request_move(&name, &node).await,
+        AppRequest::Restart { name } => apps.perform(&name, Action::Restart).await,
+        AppRequest::Stop { name } => apps.perform(&name, Action::Stop).await,
+        AppRequest::ForceStop { name, node } => apps.force_stops(name, node).await,
+        AppRequest::Start { name, force } => apps.start(&name, force).await,
+        AppRequest::Remove { name } => apps.remove(&name).await,
+        AppRequest::Restore { name, database, at_ms, from, yes } => {
             let source = restore::source(at_ms, from)?;
             boxed(|| apps.restore(&name, database.as_ref(), source, yes)).await
         }
-        AppAsk::ImportVolume { name, volume, from, overwrite } => {
+        AppRequest::ImportVolume { name, volume, from, overwrite } => {
             apps.import_volume(&name, volume, from, overwrite).await
         }
-        AppAsk::ExportVolume { name, volume, to, path, at_ms } => {
+        AppRequest::ExportVolume { name, volume, to, path, at_ms } => {
             apps.export_volume(&name, volume, to, path, at_ms).await
         }
-        AppAsk::Nodes => apps.nodes().await,
-        AppAsk::Node { node, change } => {
+        AppRequest::Nodes => apps.nodes().await,
+        AppRequest::Node { node, change } => {
             let node = match change {
                 // Settings can be taken back on any node.
-                NodeChange::Uncordon => resolve(&hosted.node, &node).await?,
-                _ => resolve_target(&hosted.node, &node).await?,
+                NodeChange::Uncordon => resolve(&handles.node, &node).await?,
+                _ => resolve_target(&handles.node, &node).await?,
             };
             apps.change_node(node, change).await
         }
     }
 }
 
-async fn requested(hosted: &Hosted, node: Option<String>) -> Result<Option<NodeId>, Failure> {
+async fn requested(handles: &NodeHandles, node: Option<String>) -> Result<Option<NodeId>, Failure> {
     let Some(node) = node else { return Ok(None) };
-    resolve_target(&hosted.node, &node).await.map(Some)
+    resolve_target(&handles.node, &node).await.map(Some)
 }
 
-async fn node_names(hosted: &Hosted) -> Result<NodeNames, Failure> {
-    names::all(&hosted.node).await.map(NodeNames)
+async fn node_names(handles: &NodeHandles) -> Result<NodeNames, Failure> {
+    names::all(&handles.node).await.map(NodeNames)
 }
 
 struct Apps<'a> {
-    hosted: &'a Hosted,
+    handles: &'a NodeHandles,
     registry: Registry,
     replies: &'a Replies,
 }
@@ -194,11 +196,11 @@ impl Apps<'_> {
     }
 
     fn failed(&self, subject: &str, error: &ClusterError) -> Failure {
-        failure(self.hosted.node.id(), subject, None, error)
+        failure(self.handles.node.id(), subject, None, error)
     }
 
     fn procedure_failed(&self, name: &Name, error: Error<Failure>) -> Failure {
-        procedure_failure(self.hosted.node.id(), name, error, &ShortIds)
+        procedure_failure(self.handles.node.id(), name, error, &ShortIds)
     }
 
     async fn check_not_restoring(&self, name: &Name) -> Result<(), Failure> {
@@ -308,7 +310,7 @@ impl Apps<'_> {
             }
             view => view?,
         };
-        let names = node_names(self.hosted).await?;
+        let names = node_names(self.handles).await?;
         let wanted = |app_name: &Name| name.is_none_or(|name| name == app_name);
         let (mut is_found, later) =
             (false, view.unread().filter(|app_name| view.app(app_name).is_none()));
@@ -316,7 +318,7 @@ impl Apps<'_> {
             is_found = true;
             self.send(AppAnswer::App(Box::new(unreadable_app_status(app_name)))).await?;
         }
-        let members = health::Members::of(self.hosted).await;
+        let members = health::Members::of(self.handles).await;
         for app in view.apps().filter(|(app_name, _)| wanted(app_name)) {
             is_found = true;
             let mut doc = health::assess(&view, &names, &members, app);
@@ -329,12 +331,12 @@ impl Apps<'_> {
     /// Reports the status of this node's instances only. Used when the quorum is unreachable.
     async fn local_status(&self, name: Option<&Name>) -> Result<(), Failure> {
         let Ok(view) = self.registry.heard().await else { return Ok(()) };
-        let here = self.hosted.apps.as_ref().map_or_default(|apps| apps.here());
+        let here = self.handles.apps.as_ref().map_or_default(|apps| apps.here());
         for (app_name, app) in
             view.apps().filter(|(app_name, _)| name.is_none_or(|name| name == *app_name))
         {
             let doc =
-                local_app_status(&view, app_name, app, self.hosted.node.id(), here.get(app_name));
+                local_app_status(&view, app_name, app, self.handles.node.id(), here.get(app_name));
             self.send(AppAnswer::App(Box::new(doc))).await?;
         }
         Ok(())

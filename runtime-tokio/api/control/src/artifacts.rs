@@ -8,24 +8,24 @@ use quorate_runtime_tokio::node::cluster::Read;
 use quorate_secrets::{Sealed, Value};
 
 use crate::failures::node_failure;
-use crate::handles::{Hosted, Replies, send};
+use crate::handles::{NodeHandles, Replies, send};
 use crate::protocol::{Failure, Reply};
 use crate::refusals;
 
-pub(crate) fn artifact_failure(hosted: &Hosted, error: ArtifactError) -> Failure {
+pub(crate) fn artifact_failure(handles: &NodeHandles, error: ArtifactError) -> Failure {
     match error {
         ArtifactError::Store(error) => node_failure(*error),
         ArtifactError::Key(SecretError::Registry(error)) => {
-            refusals::failure(hosted.node.id(), "the artifact", None, &error)
+            refusals::failure(handles.node.id(), "the artifact", None, &error)
         }
         other => Failure::refused(other.to_string()),
     }
 }
 
 /// Begins an upload, unless a node could not run the encrypted artifact.
-pub(crate) async fn upload(hosted: &Hosted, artifact: Artifact) -> Result<Writer, Failure> {
-    let failed = |error| artifact_failure(hosted, error);
-    let view = Registry::new(hosted.node.cluster()).view().await;
+pub(crate) async fn upload(handles: &NodeHandles, artifact: Artifact) -> Result<Writer, Failure> {
+    let failed = |error| artifact_failure(handles, error);
+    let view = Registry::new(handles.node.cluster()).view().await;
     let older = view.map_err(|error| failed(error.into()))?.lacking(ENCRYPTION).next();
     if let Some(node) = older {
         return Err(Failure::refused(format!(
@@ -35,22 +35,22 @@ pub(crate) async fn upload(hosted: &Hosted, artifact: Artifact) -> Result<Writer
             node.short()
         )));
     }
-    ArtifactStore::new(&hosted.node).upload(artifact).await.map_err(failed)
+    ArtifactStore::new(&handles.node).upload(artifact).await.map_err(failed)
 }
 
 /// Sends the plain archive in pieces. It is authentic only if this succeeds.
 pub(crate) async fn read(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     artifact: &Artifact,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let failed = |error| artifact_failure(hosted, error);
-    let found = ArtifactStore::new(&hosted.node).find(artifact, Read::Linearizable).await;
+    let failed = |error| artifact_failure(handles, error);
+    let found = ArtifactStore::new(&handles.node).find(artifact, Read::Linearizable).await;
     let stored = found.map_err(failed)?;
     let stored = stored.ok_or_else(|| Failure::not_found("the store has no such artifact"))?;
     let key = match &stored.key {
         Some((name, sealed)) => {
-            let key = open_key(hosted, name, sealed).await;
+            let key = open_key(handles, name, sealed).await;
             Some(key.ok_or_else(|| Failure::refused("no running node can decrypt the artifact"))?)
         }
         None => None,
@@ -64,10 +64,10 @@ pub(crate) async fn read(
 }
 
 /// Returns the value of the secret `name`, which is an artifact's key. A node that keeps no secrets borrows it.
-pub(crate) async fn open_key(hosted: &Hosted, name: &str, sealed: &Sealed) -> Option<Value> {
-    let own = sealed.open(name, &hosted.node.identity());
+pub(crate) async fn open_key(handles: &NodeHandles, name: &str, sealed: &Sealed) -> Option<Value> {
+    let own = sealed.open(name, &handles.node.identity());
     if own.is_some() {
         return own;
     }
-    hosted.instances.as_ref()?.borrow_artifact_key(name, sealed).await
+    handles.instances.as_ref()?.borrow_artifact_key(name, sealed).await
 }

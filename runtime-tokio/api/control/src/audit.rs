@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::date::now_ms;
-use super::handles::{Hosted, Replies, blocking, send};
+use super::handles::{NodeHandles, Replies, blocking, send};
 use super::nodes::resolve;
 use super::protocol::audit::{AuditQuery, AuditRecord};
 use super::protocol::properties::Audit;
@@ -176,26 +176,26 @@ struct Pending {
 }
 
 impl Pending {
-    fn new(hosted: &Hosted, audit: &Audit) -> Pending {
+    fn new(handles: &NodeHandles, audit: &Audit) -> Pending {
         let Initiator { actor, source, request_id } = match Initiator::current() {
             Some(initiator) => Initiator::clone(&initiator),
-            None if hosted.running => Initiator::cluster(),
+            None if handles.running => Initiator::cluster(),
             None => Initiator::command(None),
         };
         let record = AuditRecord {
             id: random_id(),
             at_ms: now_ms(),
-            node: hosted.node.id().to_string(),
+            node: handles.node.id().to_string(),
             actor,
             source,
             request_id,
             action: audit.action.to_owned(),
-            subject: with_store(&hosted.data, redact(&audit.subject)),
+            subject: with_store(&handles.data, redact(&audit.subject)),
             outcome: "unknown".into(),
             error: None,
             other: serde_json::Map::new(),
         };
-        Pending { data: hosted.data.clone(), record: Some(record) }
+        Pending { data: handles.data.clone(), record: Some(record) }
     }
 
     async fn finish(mut self, failure: Option<&Failure>, is_running: bool) {
@@ -244,38 +244,38 @@ impl Drop for Pending {
 /// Runs a request, and audits it if it has a description. A request that is cancelled, because its
 /// client has gone, is recorded too.
 pub(super) async fn around<T>(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     audit: Option<Audit>,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let kept = audit.as_ref().filter(|audit| !audit.frequent);
-    let pending = kept.map(|audit| Box::new(Pending::new(hosted, audit)));
+    let pending = kept.map(|audit| Box::new(Pending::new(handles, audit)));
     let done = work.await;
     audit.into_iter().for_each(|audit| line(audit, done.as_ref().err()));
     if let Some(pending) = pending {
-        Box::pin(pending.finish(done.as_ref().err(), hosted.running)).await;
+        Box::pin(pending.finish(done.as_ref().err(), handles.running)).await;
     }
     done
 }
 
 /// Performs a change that a listener implements itself, and audits it. The listener keeps the result.
 pub async fn change(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     from: Initiator,
     audit: Audit,
     work: futures_util::future::BoxFuture<'_, Result<(), Failure>>,
 ) {
-    drop(from.scope(around(hosted, Some(audit), work)).await);
+    drop(from.scope(around(handles, Some(audit), work)).await);
 }
 
 /// Audits something that has already happened.
-pub(super) async fn log(hosted: &Hosted, audit: Audit) {
-    let _ = around(hosted, Some(audit), async { Ok(()) }).await;
+pub(super) async fn log(handles: &NodeHandles, audit: Audit) {
+    let _ = around(handles, Some(audit), async { Ok(()) }).await;
 }
 
 /// Audits a request that the permissions of a valid token do not cover. `operation` is its id in
 /// the OpenAPI document.
-pub async fn denied(hosted: &Hosted, initiator: Initiator, operation: &'static str) {
+pub async fn denied(handles: &NodeHandles, initiator: Initiator, operation: &'static str) {
     type Denials = (Instant, BTreeSet<(String, &'static str)>);
     static RECENT: Mutex<Option<Denials>> = Mutex::new(None);
     let is_new = {
@@ -286,7 +286,7 @@ pub async fn denied(hosted: &Hosted, initiator: Initiator, operation: &'static s
     };
     let failure = Failure::refused(format!("{} lacks permission", initiator.actor));
     let audit = Audit { action: "access", subject: operation.to_owned(), frequent: !is_new };
-    let _ = initiator.scope(around::<()>(hosted, Some(audit), async { Err(failure) })).await;
+    let _ = initiator.scope(around::<()>(handles, Some(audit), async { Err(failure) })).await;
 }
 
 /// Audits a write made with an access token, recording the HTTP method and the key's path.
@@ -324,19 +324,19 @@ pub fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure
 
 /// Sends the records that match, oldest first.
 pub(super) async fn answer(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mut query: AuditQuery,
     replies: &Replies,
 ) -> Result<(), Failure> {
     if let Some(node) = &mut query.node {
-        match resolve(&hosted.node, node).await {
+        match resolve(&handles.node, node).await {
             Ok(id) => *node = id.to_string(),
             // A node of a restored backup is not a member.
             Err(_) if node.bytes().all(|byte| byte.is_ascii_hexdigit()) => {}
             Err(failure) => return Err(failure),
         }
     }
-    let (files, query) = (Files::of(&hosted.data), Arc::new(query));
+    let (files, query) = (Files::of(&handles.data), Arc::new(query));
     let failed =
         |error: std::io::Error| Failure::storage(format!("cannot read the audit log: {error}"));
     let (of, selected) = (files.clone(), Arc::clone(&query));
@@ -352,13 +352,13 @@ pub(super) async fn answer(
 
 /// Returns the size of this node's copy of the audit log, in bytes.
 #[must_use]
-pub fn bytes(hosted: &Hosted) -> u64 {
-    Files::of(&hosted.data).sizes().unwrap_or_default().values().sum()
+pub fn bytes(handles: &NodeHandles) -> u64 {
+    Files::of(&handles.data).sizes().unwrap_or_default().values().sum()
 }
 
 /// Warns if records cannot be stored.
-pub(super) fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    let why = Files::of(&hosted.data).check(now_ms()).err()?;
+pub(super) fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    let why = Files::of(&handles.data).check(now_ms()).err()?;
     Some(CheckDoc::warn("audit", format!("changes are missing from the audit log: {why}")))
 }
 

@@ -37,68 +37,70 @@ pub(super) use health::examine;
 pub(super) use replacement::{examine as examine_names, take_over};
 pub use support::failure;
 
-use super::handles::{Hosted, Replies};
+use super::handles::{NodeHandles, Replies};
 use super::protocol::Failure;
-use super::protocol::backup::{BackupAnswer, BackupAsk};
+use super::protocol::backup::{BackupAnswer, BackupRequest};
 use crate::boxed::boxed;
 use support::{backups, reply};
 
 /// Whether a restore of the whole node has started and not finished.
 #[must_use]
-pub fn is_restoring(hosted: &Hosted) -> bool {
-    !matches!(marker::Marker::read(&hosted.data), Ok(None))
+pub fn is_restoring(handles: &NodeHandles) -> bool {
+    !matches!(marker::Marker::read(&handles.data), Ok(None))
 }
 
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: BackupAsk,
+    handles: &NodeHandles,
+    request: BackupRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let backups = backups(hosted)?;
+    let backups = backups(handles)?;
     match request {
-        BackupAsk::Export => boxed(|| export::export(hosted, false, replies)).await,
-        BackupAsk::ExportWithSecrets => boxed(|| export::export(hosted, true, replies)).await,
-        BackupAsk::Record(last) => {
+        BackupRequest::Export => boxed(|| export::export(handles, false, replies)).await,
+        BackupRequest::ExportWithSecrets => boxed(|| export::export(handles, true, replies)).await,
+        BackupRequest::Record(last) => {
             backups.update(|status| status.last = Some(last));
             Ok(())
         }
-        BackupAsk::Status => reply(replies, BackupAnswer::Status(backups.status())).await,
-        BackupAsk::Run => {
-            let created = boxed(|| schedule::run_now(hosted)).await?;
+        BackupRequest::Status => reply(replies, BackupAnswer::Status(backups.status())).await,
+        BackupRequest::Run => {
+            let created = boxed(|| schedule::run_now(handles)).await?;
             reply(replies, BackupAnswer::Created(Box::new(created))).await
         }
-        BackupAsk::CreateSnapshot { app } => {
-            let created = boxed(|| snapshots::create(hosted, &app, false)).await?;
+        BackupRequest::CreateSnapshot { app } => {
+            let created = boxed(|| snapshots::create(handles, &app, false)).await?;
             reply(replies, BackupAnswer::Created(Box::new(created))).await
         }
-        BackupAsk::ListSnapshots { app } => boxed(|| snapshots::list(hosted, &app, replies)).await,
-        BackupAsk::ExportDatabase { app, database, id } => {
-            boxed(|| snapshots::export(hosted, (&app, database), id, replies)).await
+        BackupRequest::ListSnapshots { app } => {
+            boxed(|| snapshots::list(handles, &app, replies)).await
         }
-        BackupAsk::CheckRestore { scope, origin } => {
-            match boxed(|| restore::check(hosted, &scope, &origin)).await? {
+        BackupRequest::ExportDatabase { app, database, id } => {
+            boxed(|| snapshots::export(handles, (&app, database), id, replies)).await
+        }
+        BackupRequest::CheckRestore { scope, origin } => {
+            match boxed(|| restore::check(handles, &scope, &origin)).await? {
                 Some(what) => reply(replies, BackupAnswer::Overwrites { what }).await,
                 None => Ok(()),
             }
         }
-        BackupAsk::Hold { file } => {
-            let _held = backups.held().hold(&hosted.data, &file)?;
+        BackupRequest::Hold { file } => {
+            let _held = backups.held().hold(&handles.data, &file)?;
             reply(replies, BackupAnswer::Progress { label: file, done: 0, total: 0 }).await?;
             // The request is dropped when its connection closes.
             std::future::pending().await
         }
-        BackupAsk::Restore { file, options } => {
-            boxed(|| restore::restore(hosted, &file, &options, replies)).await
+        BackupRequest::Restore { file, options } => {
+            boxed(|| restore::restore(handles, &file, &options, replies)).await
         }
     }
 }
 
 /// Runs the node's backup schedule and serves database snapshots to other nodes, until it is dropped.
-pub async fn serve(hosted: Hosted) {
-    let hosted = Arc::new(hosted);
+pub async fn serve(handles: NodeHandles) {
+    let handles = Arc::new(handles);
     tokio::join!(
-        databases::serve(Arc::clone(&hosted)),
-        schedule::run(&hosted),
-        shipping::run(&hosted)
+        databases::serve(Arc::clone(&handles)),
+        schedule::run(&handles),
+        shipping::run(&handles)
     );
 }

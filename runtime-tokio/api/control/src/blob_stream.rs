@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 
 use super::artifacts::{self, artifact_failure};
 use super::failures::node_failure;
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::lines::read_payload;
 use super::protocol::{Blob, Failure, Reply, Request, WrittenDoc};
 use super::writing::{change, is_open, may_write};
@@ -35,13 +35,13 @@ enum Destination {
 }
 
 impl Destination {
-    async fn write(&mut self, hosted: &Hosted, piece: Bytes) -> Result<(), Failure> {
+    async fn write(&mut self, handles: &NodeHandles, piece: Bytes) -> Result<(), Failure> {
         match self {
             Destination::Value(upload) => {
                 upload.write(piece).await.map_err(|error| node_failure(error.into()))
             }
             Destination::Artifact(writer) => {
-                writer.write(&piece).await.map_err(|error| artifact_failure(hosted, error))
+                writer.write(&piece).await.map_err(|error| artifact_failure(handles, error))
             }
         }
     }
@@ -50,20 +50,20 @@ impl Destination {
 /// Receives the blob that follows a request and stores it at `key`. Returns an I/O error if the
 /// sender disconnects.
 pub(super) async fn receive_blob(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     key: Blob,
     from: &mut (impl AsyncBufRead + Unpin),
 ) -> io::Result<Result<WrittenDoc, Failure>> {
-    let mut upload = match begin(hosted, &key).await {
+    let mut upload = match begin(handles, &key).await {
         Ok(upload) => upload,
         Err(failure) => return Ok(Err(failure)),
     };
     loop {
         let bytes = from.read_u32_le().await? as usize;
         if bytes == 0 {
-            return Ok(finish(hosted, key, upload).await);
+            return Ok(finish(handles, key, upload).await);
         }
-        if let Err(failure) = upload.write(hosted, read_payload(from, bytes).await?.into()).await {
+        if let Err(failure) = upload.write(handles, read_payload(from, bytes).await?.into()).await {
             return Ok(Err(failure));
         }
     }
@@ -89,15 +89,15 @@ pub fn pieces_of(mut source: impl Read + Send + 'static) -> Pieces {
 
 /// Stores the blob from `source` at `key`, on a node that is open in this process.
 pub(super) async fn put(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     key: Blob,
     source: &mut Pieces,
 ) -> Result<WrittenDoc, Failure> {
-    let mut upload = begin(hosted, &key).await?;
+    let mut upload = begin(handles, &key).await?;
     while let Some(piece) = next_piece(source).await? {
-        upload.write(hosted, piece).await?;
+        upload.write(handles, piece).await?;
     }
-    finish(hosted, key, upload).await
+    finish(handles, key, upload).await
 }
 
 /// Sends a blob after its request. Returns `false` if the node stopped accepting data, in which
@@ -128,27 +128,31 @@ async fn next_piece(source: &mut Pieces) -> Result<Option<Bytes>, Failure> {
     Ok(piece.filter(|piece| !piece.is_empty()))
 }
 
-async fn begin(hosted: &Hosted, key: &Blob) -> Result<Destination, Failure> {
+async fn begin(handles: &NodeHandles, key: &Blob) -> Result<Destination, Failure> {
     let request = Request::Put { key: key.clone(), value: Blob::default() };
     if let Some(artifact) = Artifact::at(&key.0) {
-        is_open(hosted, &request)?;
-        let writer = Box::pin(artifacts::upload(hosted, artifact)).await?;
+        is_open(handles, &request)?;
+        let writer = Box::pin(artifacts::upload(handles, artifact)).await?;
         return Ok(Destination::Artifact(Box::new(writer)));
     }
-    may_write(hosted, &request)?;
-    hosted.node.upload().await.map(Destination::Value).map_err(node_failure)
+    may_write(handles, &request)?;
+    handles.node.upload().await.map(Destination::Value).map_err(node_failure)
 }
 
-async fn finish(hosted: &Hosted, key: Blob, upload: Destination) -> Result<WrittenDoc, Failure> {
+async fn finish(
+    handles: &NodeHandles,
+    key: Blob,
+    upload: Destination,
+) -> Result<WrittenDoc, Failure> {
     match upload {
         Destination::Value(upload) => {
             let (reference, _pin) = upload.finish().await.map_err(NodeError::from)?;
             let value = Blob(reference.text().into_bytes());
-            change(hosted, Request::Put { key, value }, None).await
+            change(handles, Request::Put { key, value }, None).await
         }
         Destination::Artifact(writer) => {
             let written = Box::pin(writer.finish()).await;
-            let Link { author, seq, hash } = written.map_err(|it| artifact_failure(hosted, it))?;
+            let Link { author, seq, hash } = written.map_err(|it| artifact_failure(handles, it))?;
             Ok(WrittenDoc {
                 author: author.to_string(),
                 seq,
@@ -161,20 +165,20 @@ async fn finish(hosted: &Hosted, key: Blob, upload: Destination) -> Result<Writt
 
 /// Sends the byte range `from..to` of the blob that `reference` refers to, or the artifact that it names, in pieces.
 pub(super) async fn read(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     reference: Blob,
     (from, to): (u64, Option<u64>),
     replies: &Replies,
 ) -> Result<(), Failure> {
     if let Some(artifact) = Artifact::at(&reference.0).filter(|_| (from, to) == (0, None)) {
-        return Box::pin(artifacts::read(hosted, &artifact, replies)).await;
+        return Box::pin(artifacts::read(handles, &artifact, replies)).await;
     }
     if Reference::read(&reference.0).is_none() {
         return Err(Failure::usage("this is not a blob reference"));
     }
     let value = Value::Register(reference.0.into());
     let item = Item { key: Vec::new(), value, conflict: false };
-    let download = hosted.node.download(&item, from..to.unwrap_or(u64::MAX));
+    let download = handles.node.download(&item, from..to.unwrap_or(u64::MAX));
     let Some(mut download) = download else { return Ok(()) };
     let failed = |error| node_failure(NodeError::from(error));
     while let Some(piece) = download.next().await.map_err(failed)? {

@@ -9,16 +9,16 @@ use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_core::registry::{self, Command};
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, Compare, Error, Happened, Item, List, Op, Outcome, Page, Query, Read,
-    Refusal, Relation, Request, Seat, Subject, WatchEnd, WatchUpdate, kv,
+    Cluster, ClusterError, Compare, Error, Happened, Item, List, MemberRole, Op, Outcome, Page,
+    Query, Read, Refusal, Relation, Request, Subject, WatchEnd, WatchUpdate, kv,
 };
 
 use super::audit;
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::nodes::{is_member, resolve_strictly, resolve_target};
 use super::protocol::cluster::{
-    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, ImportStep, KeyDoc, ReadDoc, TargetDoc,
-    TxnDoc,
+    Answer, ChangeDoc, ClusterDoc, ClusterRequest, FenceDoc, GivenDoc, ImportStep, KeyDoc, ReadDoc,
+    TargetDoc, TxnDoc,
 };
 use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};
@@ -53,17 +53,17 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns whether a leader with a quorum answers a read within `timeout`. Counting the reachable
 /// voters does not show this, because a voter that has lost its disk cannot vote.
-pub async fn has_leader(hosted: &Hosted, timeout: Duration) -> bool {
-    let cluster = hosted.node.cluster().with_timeout(timeout);
+pub async fn has_leader(handles: &NodeHandles, timeout: Duration) -> bool {
+    let cluster = handles.node.cluster().with_timeout(timeout);
     cluster.get(PROBE_KEY, Read::Linearizable).await.is_ok()
 }
 
 /// Refuses a local read of a registry that is empty only because the log has not been applied yet.
-async fn check_replayed(hosted: &Hosted, read: ReadDoc) -> Result<(), Failure> {
+async fn check_replayed(handles: &NodeHandles, read: ReadDoc) -> Result<(), Failure> {
     let is_blank = |it: quorate_core::cluster::Status| it.awaits_replay() && it.keys == 0;
     if matches!(read, ReadDoc::Local)
-        && hosted.node.cluster().volatile_status().await.is_ok_and(is_blank)
-        && !has_leader(hosted, ELECTION_WAIT).await
+        && handles.node.cluster().volatile_status().await.is_ok_and(is_blank)
+        && !has_leader(handles, ELECTION_WAIT).await
     {
         return Err(Failure::unreachable(condition::NOT_REPLAYED));
     }
@@ -71,20 +71,20 @@ async fn check_replayed(hosted: &Hosted, read: ReadDoc) -> Result<(), Failure> {
 }
 
 /// Executes and audits a cluster request that has exactly one reply.
-pub async fn answer(hosted: &Hosted, timeout_ms: u64, request: Ask) -> Reply {
+pub async fn answer(handles: &NodeHandles, timeout_ms: u64, request: ClusterRequest) -> Reply {
     let audited = request.properties().audit;
-    let work = execute_checked(hosted, Duration::from_millis(timeout_ms), request);
-    match audit::around(hosted, audited, work).await {
+    let work = execute_checked(handles, Duration::from_millis(timeout_ms), request);
+    match audit::around(handles, audited, work).await {
         Ok(answer) => Reply::Cluster(answer),
         Err(failure) => Reply::Failure(failure),
     }
 }
 
 /// Returns one page of registry keys, for callers that paginate themselves.
-pub async fn page(hosted: &Hosted, list: List, read: ReadDoc) -> Result<Page<Item>, Failure> {
-    check_replayed(hosted, read).await?;
-    let cluster = hosted.node.cluster();
-    let failed = |error| failure(hosted.node.id(), "", None, &error);
+pub async fn page(handles: &NodeHandles, list: List, read: ReadDoc) -> Result<Page<Item>, Failure> {
+    check_replayed(handles, read).await?;
+    let cluster = handles.node.cluster();
+    let failed = |error| failure(handles.node.id(), "", None, &error);
     incomplete::check_listable(&cluster, &list.prefix, read, failed).await?;
     cluster.list(list, read.into()).await.map_err(failed)
 }
@@ -92,81 +92,87 @@ pub async fn page(hosted: &Hosted, list: List, read: ReadDoc) -> Result<Page<Ite
 /// Returns the failure for a read that a listener has made by itself.
 #[doc(hidden)]
 #[must_use]
-pub fn lookup_failure(hosted: &Hosted, error: &ClusterError) -> Failure {
-    external::explain(&hosted.node.cluster(), failure(hosted.node.id(), "", None, error))
+pub fn lookup_failure(handles: &NodeHandles, error: &ClusterError) -> Failure {
+    external::explain(&handles.node.cluster(), failure(handles.node.id(), "", None, error))
 }
 
 /// Executes a cluster request that may have any number of replies, such as a list or a watch.
 pub(super) async fn stream(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     timeout_ms: u64,
-    request: Ask,
+    request: ClusterRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
     let timeout = Duration::from_millis(timeout_ms);
-    let cluster = hosted.node.cluster().with_timeout(timeout);
+    let cluster = handles.node.cluster().with_timeout(timeout);
     external::admit(&cluster, &request)?;
-    if let Ask::List { read, .. } | Ask::Range { read, .. } = request {
-        check_replayed(hosted, read).await?;
+    if let ClusterRequest::List { read, .. } | ClusterRequest::Range { read, .. } = request {
+        check_replayed(handles, read).await?;
     }
-    let stream = Stream { cluster, me: hosted.node.id(), replies };
+    let stream = Stream { cluster, me: handles.node.id(), replies };
     if let Some((first, read)) = listed(&request) {
         incomplete::check_listable(&stream.cluster, first, read, |it| stream.failed(&it)).await?;
     }
     match request {
-        Ask::List { limit: Some(0), .. } => {
+        ClusterRequest::List { limit: Some(0), .. } => {
             Err(Failure::usage("`--limit` must be at least 1; omit it to list all keys"))
         }
-        Ask::List { prefix, limit, keys_only, read } => {
+        ClusterRequest::List { prefix, limit, keys_only, read } => {
             let list = List { prefix: prefix.0.into(), keys_only, ..List::default() };
             let most = limit.unwrap_or(u64::MAX);
             stream.keys(list, most, read.into(), Answer::Item).await.map(drop)
         }
-        Ask::Watch { target, from } => stream.watch(target, from).await,
-        Ask::Range { select, read } => {
+        ClusterRequest::Watch { target, from } => stream.watch(target, from).await,
+        ClusterRequest::Range { select, read } => {
             ranges::select(&stream.cluster, stream.me, select, read, replies).await
         }
-        Ask::DeleteRange { keys, previous, fence } => {
+        ClusterRequest::DeleteRange { keys, previous, fence } => {
             ranges::delete(&stream.cluster, stream.me, (keys, previous, fence), replies).await
         }
-        Ask::WatchRange { keys, from } => {
+        ClusterRequest::WatchRange { keys, from } => {
             ranges::watch(&stream.cluster, stream.me, keys, from, replies).await
         }
-        other => stream.send(execute_checked(hosted, timeout, other).await?).await,
+        other => stream.send(execute_checked(handles, timeout, other).await?).await,
     }
 }
 
 /// Returns the prefix and the consistency of a request that lists keys. Ranges have no reserved key.
-fn listed(request: &Ask) -> Option<(&[u8], ReadDoc)> {
+fn listed(request: &ClusterRequest) -> Option<(&[u8], ReadDoc)> {
     match request {
-        Ask::List { prefix, read, .. } => Some((&prefix.0, *read)),
+        ClusterRequest::List { prefix, read, .. } => Some((&prefix.0, *read)),
         // A count shows a load's progress.
-        Ask::Range { select, read } if select.limit != Some(0) => Some((b"", *read)),
+        ClusterRequest::Range { select, read } if select.limit != Some(0) => Some((b"", *read)),
         _ => None,
     }
 }
 
 /// Executes an internal request that may change Quorate's reserved registry keys, which clients
 /// cannot change.
-pub async fn of_program(hosted: &Hosted, timeout_ms: u64, request: Ask) -> Result<Answer, Failure> {
-    execute_unchecked(hosted, Duration::from_millis(timeout_ms), request).await
+pub async fn of_program(
+    handles: &NodeHandles,
+    timeout_ms: u64,
+    request: ClusterRequest,
+) -> Result<Answer, Failure> {
+    execute_unchecked(handles, Duration::from_millis(timeout_ms), request).await
 }
 
 async fn execute_checked(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     timeout: Duration,
-    request: Ask,
+    request: ClusterRequest,
 ) -> Result<Answer, Failure> {
-    if let Some(joining) = &hosted.joining {
+    if let Some(joining) = &handles.joining {
         joining.wait_after_start().await;
-        if joining.is_etcd_member() && matches!(request, Ask::Init | Ask::InitAbove { .. }) {
+        if joining.is_etcd_member()
+            && matches!(request, ClusterRequest::Init | ClusterRequest::InitAbove { .. })
+        {
             let message = "an etcd member founds a cluster only at its first start, or its clients \
                            could get a second one: see `quorate doctor`";
             return Err(Failure::refused(message));
         }
         // A node that is still joining may found a cluster only if no seed can have one.
         let is_blocked = match request {
-            Ask::Init | Ask::InitAbove { .. } => !joining.may_found_cluster(),
+            ClusterRequest::Init | ClusterRequest::InitAbove { .. } => !joining.may_found_cluster(),
             _ => joining.is_alone(),
         };
         if is_blocked && let Some(progress) = joining.progress() {
@@ -174,8 +180,8 @@ async fn execute_checked(
             return Err(Failure::unreachable(message));
         }
     }
-    if let Ask::Get { read, .. } = request {
-        check_replayed(hosted, read).await?;
+    if let ClusterRequest::Get { read, .. } = request {
+        check_replayed(handles, read).await?;
     }
     match request
         .properties()
@@ -184,18 +190,18 @@ async fn execute_checked(
         .find(|(key, change)| is_internal_change(&key.0, *change))
     {
         Some((own, _)) => Err(refused(own)),
-        None => execute_unchecked(hosted, timeout, request).await,
+        None => execute_unchecked(handles, timeout, request).await,
     }
 }
 
 #[allow(clippy::too_many_lines, reason = "one short match arm for each of many requests")]
 async fn execute_unchecked(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     timeout: Duration,
-    operation: Ask,
+    operation: ClusterRequest,
 ) -> Result<Answer, Failure> {
-    let cluster = hosted.node.cluster().with_timeout(timeout);
-    let me = hosted.node.id();
+    let cluster = handles.node.cluster().with_timeout(timeout);
+    let me = handles.node.id();
     external::admit(&cluster, &operation)?;
     let (subject, fence) = (subject(&operation), fence(&operation).cloned());
     let failed = |error: ClusterError| {
@@ -205,25 +211,25 @@ async fn execute_unchecked(
         |request| async { to_answer(&subject, cluster.request(request).await.map_err(failed)?) };
     let change = |command| submit(Request::Change(command));
     match operation {
-        Ask::Init => {
+        ClusterRequest::Init => {
             let cluster = cluster.init().await.map_err(failed)?;
             Ok(Answer::Made { cluster: cluster.to_string() })
         }
-        Ask::Add { node, seat } => {
-            let node = resolve_target(&hosted.node, &node).await?;
-            is_member(&hosted.node, node).await?;
+        ClusterRequest::Add { node, seat } => {
+            let node = resolve_target(&handles.node, &node).await?;
+            is_member(&handles.node, node).await?;
             cluster.add(node, seat.into()).await.map_err(|error| match error {
                 ClusterError::Refused(Error::WrongSeat(node)) => upgrade::too_old(node),
                 error => failed(error),
             })?;
             Ok(Answer::Seated { node: node.to_string(), seat })
         }
-        Ask::Remove { node } => {
-            let node = resolve_strictly(&hosted.node, &node).await?;
+        ClusterRequest::Remove { node } => {
+            let node = resolve_strictly(&handles.node, &node).await?;
             match cluster.remove(node).await {
                 // Removing the node from the mesh has already removed it from the cluster.
                 Err(ClusterError::Refused(Error::NotAMember(_)))
-                    if was_removed(hosted, node).await => {}
+                    if was_removed(handles, node).await => {}
                 Err(ClusterError::Refused(Error::Unavailable(reach)))
                     if let Some(failure) = needed_for_quorum(me, node, &reach) =>
                 {
@@ -233,19 +239,23 @@ async fn execute_unchecked(
             }
             Ok(Answer::Unseated { node: node.to_string() })
         }
-        Ask::Recover { without } => recover(hosted, &cluster, &without).await,
-        Ask::Dissolve => {
+        ClusterRequest::Recover { without } => recover(handles, &cluster, &without).await,
+        ClusterRequest::Dissolve => {
             cluster.dissolve().await.map_err(failed)?;
             Ok(Answer::Dissolved)
         }
-        Ask::Promote { node } => {
-            let node = resolve_target(&hosted.node, &node).await?;
+        ClusterRequest::Promote { node } => {
+            let node = resolve_target(&handles.node, &node).await?;
             cluster.promote(node).await.map_err(failed)?;
-            Ok(Answer::Seated { node: node.to_string(), seat: Seat::Voter.into() })
+            Ok(Answer::Seated { node: node.to_string(), seat: MemberRole::Voter.into() })
         }
-        Ask::TransferLeader { to } => leadership::transfer(hosted, timeout, to.as_deref()).await,
-        Ask::Status => Ok(Answer::Standing(Box::new(status(hosted).await.map_err(failed)?))),
-        Ask::Cas { key, expected, value, lease, fence } => {
+        ClusterRequest::TransferLeader { to } => {
+            leadership::transfer(handles, timeout, to.as_deref()).await
+        }
+        ClusterRequest::Status => {
+            Ok(Answer::Standing(Box::new(status(handles).await.map_err(failed)?)))
+        }
+        ClusterRequest::Cas { key, expected, value, lease, fence } => {
             let key = Bytes::from(key.0);
             let expected_value = Subject::Value(expected.0.into());
             let txn = Command::Txn {
@@ -261,33 +271,33 @@ async fn execute_unchecked(
             let reply = cluster.request(Request::Change(txn)).await.map_err(failed)?;
             cas_answer(&key, reply)
         }
-        Ask::StepDown { name, to } => {
+        ClusterRequest::StepDown { name, to } => {
             let to = match to {
-                Some(to) => Some(resolve_target(&hosted.node, &to).await?),
+                Some(to) => Some(resolve_target(&handles.node, &to).await?),
                 None => None,
             };
             // `timeout` limits only the wait for the holder. Use the default request timeout, so
             // that a lost quorum is reported as quickly as usual.
-            let cluster = hosted.node.cluster();
+            let cluster = handles.node.cluster();
             let done = cluster.step_down(name.0, to, timeout).await.map_err(failed)?;
             Ok(Answer::SteppedDown { token: done.token, next: done.next.map(Into::into) })
         }
-        Ask::WaitLeader { name } => {
+        ClusterRequest::WaitLeader { name } => {
             let holder = cluster.wait_for_leader(name.0, timeout).await.map_err(failed)?;
             Ok(Answer::Leader(holder.into()))
         }
-        Ask::Txn(txn) if txn.is_nested() => nested::execute(&cluster, me, txn).await,
-        Ask::Compact { revision } => {
+        ClusterRequest::Txn(txn) if txn.is_nested() => nested::execute(&cluster, me, txn).await,
+        ClusterRequest::Compact { revision } => {
             ranges::execute(&cluster, me, kv::Command::Compact(revision)).await
         }
-        Ask::GrantId { lease, ttl_ms } => {
+        ClusterRequest::GrantId { lease, ttl_ms } => {
             ranges::execute(&cluster, me, kv::Command::Grant { lease, ttl_ms, node: me }).await?;
             Ok(Answer::Granted { lease, ttl_ms })
         }
-        Ask::MarkImport { import, step } => {
+        ClusterRequest::MarkImport { import, step } => {
             incomplete::advance(&cluster, (import, step), failed).await
         }
-        Ask::Import { items, deleted, import } => {
+        ClusterRequest::Import { items, deleted, import } => {
             if let Some(import) = import {
                 incomplete::advance(&cluster, (import, ImportStep::Write), failed).await?;
             }
@@ -295,24 +305,24 @@ async fn execute_unchecked(
             let deleted = deleted.into_iter().map(|key| key.0.into()).collect();
             ranges::execute(&cluster, me, kv::Command::Import { items, deleted }).await
         }
-        Ask::RequireLogins { password_hash } => {
+        ClusterRequest::RequireLogins { password_hash } => {
             logins::require(&cluster, password_hash, failed).await
         }
-        Ask::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
-        Ask::Limits(limits) => ranges::limits(&cluster, me, limits, &hosted.etcd).await,
-        Ask::InitAbove { revision, import } => {
+        ClusterRequest::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
+        ClusterRequest::Limits(limits) => ranges::limits(&cluster, me, limits, &handles.etcd).await,
+        ClusterRequest::InitAbove { revision, import } => {
             ranges::init_above(&cluster, me, revision, import).await
         }
-        Ask::Get { key, read } => {
+        ClusterRequest::Get { key, read } => {
             let query = Query::Get { key: key.0.into() };
             submit(Request::Query { query, read: read.into() }).await
         }
-        Ask::Name { name } => {
+        ClusterRequest::Name { name } => {
             let query = Query::Name { name: name.0.into() };
             submit(Request::Query { query, read: Read::Linearizable }).await
         }
-        Ask::KeepAlive { lease } => submit(Request::KeepAlive { lease }).await,
-        Ask::Put { key: Blob(key), value: Blob(value), lease, given } => {
+        ClusterRequest::KeepAlive { lease } => submit(Request::KeepAlive { lease }).await,
+        ClusterRequest::Put { key: Blob(key), value: Blob(value), lease, given } => {
             change(Command::Put {
                 key: key.into(),
                 value: value.into(),
@@ -322,44 +332,48 @@ async fn execute_unchecked(
             })
             .await
         }
-        Ask::Delete { key, given: GivenDoc { previous, fence } } => {
+        ClusterRequest::Delete { key, given: GivenDoc { previous, fence } } => {
             let fence = fence.map(Into::into);
             change(Command::Delete { key: key.0.into(), previous, fence }).await
         }
-        Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => {
+        ClusterRequest::Txn(TxnDoc { compare, then, otherwise, fence }) => {
             let compare = compare.into_iter().map(Into::into).collect();
             let then = then.into_iter().map(Into::into).collect();
             let otherwise = otherwise.into_iter().map(Into::into).collect();
             change(Command::Txn { compare, then, otherwise, fence: fence.map(Into::into) }).await
         }
         // The node replaces this placeholder with its own id as the lease's owner.
-        Ask::Grant { ttl_ms } => change(Command::Grant { ttl_ms, node: NodeId([0; 32]) }).await,
-        Ask::Revoke { lease } => change(Command::Revoke { lease }).await,
-        Ask::Campaign { name, lease, priority, value } => {
+        ClusterRequest::Grant { ttl_ms } => {
+            change(Command::Grant { ttl_ms, node: NodeId([0; 32]) }).await
+        }
+        ClusterRequest::Revoke { lease } => change(Command::Revoke { lease }).await,
+        ClusterRequest::Campaign { name, lease, priority, value } => {
             let name = name.0.into();
             change(Command::Campaign { name, lease, priority, value: value.0.into() }).await
         }
-        Ask::Release { name, token } => {
+        ClusterRequest::Release { name, token } => {
             change(Command::Release { name: name.0.into(), token }).await
         }
-        Ask::Withdraw { name, lease } => {
+        ClusterRequest::Withdraw { name, lease } => {
             change(Command::Withdraw { name: name.0.into(), lease }).await
         }
-        Ask::List { .. }
-        | Ask::Watch { .. }
-        | Ask::Range { .. }
-        | Ask::DeleteRange { .. }
-        | Ask::WatchRange { .. } => Err(Failure::usage("this request has several replies")),
+        ClusterRequest::List { .. }
+        | ClusterRequest::Watch { .. }
+        | ClusterRequest::Range { .. }
+        | ClusterRequest::DeleteRange { .. }
+        | ClusterRequest::WatchRange { .. } => {
+            Err(Failure::usage("this request has several replies"))
+        }
     }
 }
 
-async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
-    let cluster = hosted.node.cluster();
+async fn status(handles: &NodeHandles) -> Result<ClusterDoc, ClusterError> {
+    let cluster = handles.node.cluster();
     let (status, cut_off) = (cluster.status().await?, cluster.cut_off().await?);
     let (levels, halted) = (cluster.levels().await?, cluster.halted().await?);
-    let mut doc = ClusterDoc::of(hosted.node.id().to_string(), &status, &cut_off, &levels, halted);
+    let mut doc = ClusterDoc::of(handles.node.id().to_string(), &status, &cut_off, &levels, halted);
     for (member, seated) in status.members.iter().zip(&mut doc.members) {
-        seated.revoked = seated.cut_off && !was_removed(hosted, member.node).await;
+        seated.revoked = seated.cut_off && !was_removed(handles, member.node).await;
         bug!(revoked_voter_is_called_removed => seated.revoked = false);
     }
     if status.leader.is_none() {
@@ -367,13 +381,13 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     }
     doc.foreign_peers =
         cluster.foreign_peers().await?.iter().map(|peer| peer.node.to_string()).collect();
-    doc.split = split::describe(hosted).await;
+    doc.split = split::describe(handles).await;
     doc.usage = cluster.usage().await?.map(Into::into);
     if status.cluster.is_some() && !cluster.is_external() {
         condition::annotate(&mut doc, &cluster.condition().await?);
-        condition::add_leaders_view(&mut doc, hosted).await;
+        condition::add_leaders_view(&mut doc, handles).await;
     }
-    doc.etcd = hosted.etcd.report();
+    doc.etcd = handles.etcd.report();
     doc.external = cluster.external().map(external::describe);
     Ok(doc)
 }
@@ -613,51 +627,51 @@ fn is_shown(key: &[u8], prefix: &[u8]) -> bool {
 }
 
 /// Returns the key or lock name that a request refers to, for error messages.
-fn subject(request: &Ask) -> String {
+fn subject(request: &ClusterRequest) -> String {
     let text = |blob: &Blob| String::from_utf8_lossy(&blob.0).into_owned();
     match request {
-        Ask::Get { key, .. }
-        | Ask::Put { key, .. }
-        | Ask::Cas { key, .. }
-        | Ask::Delete { key, .. } => text(key),
-        Ask::Campaign { name, .. }
-        | Ask::Release { name, .. }
-        | Ask::Withdraw { name, .. }
-        | Ask::StepDown { name, .. }
-        | Ask::Name { name }
-        | Ask::WaitLeader { name } => text(name),
+        ClusterRequest::Get { key, .. }
+        | ClusterRequest::Put { key, .. }
+        | ClusterRequest::Cas { key, .. }
+        | ClusterRequest::Delete { key, .. } => text(key),
+        ClusterRequest::Campaign { name, .. }
+        | ClusterRequest::Release { name, .. }
+        | ClusterRequest::Withdraw { name, .. }
+        | ClusterRequest::StepDown { name, .. }
+        | ClusterRequest::Name { name }
+        | ClusterRequest::WaitLeader { name } => text(name),
         _ => String::new(),
     }
 }
 
 /// Returns the fencing condition of a write, if it has one.
-fn fence(request: &Ask) -> Option<&FenceDoc> {
+fn fence(request: &ClusterRequest) -> Option<&FenceDoc> {
     match request {
-        Ask::Put { given: GivenDoc { fence, .. }, .. }
-        | Ask::Delete { given: GivenDoc { fence, .. }, .. }
-        | Ask::Cas { fence, .. }
-        | Ask::Txn(TxnDoc { fence, .. }) => fence.as_ref(),
+        ClusterRequest::Put { given: GivenDoc { fence, .. }, .. }
+        | ClusterRequest::Delete { given: GivenDoc { fence, .. }, .. }
+        | ClusterRequest::Cas { fence, .. }
+        | ClusterRequest::Txn(TxnDoc { fence, .. }) => fence.as_ref(),
         _ => None,
     }
 }
 
 /// Returns whether the node has been removed from the mesh.
-async fn was_removed(hosted: &Hosted, node: NodeId) -> bool {
-    matches!(hosted.node.standing(node).await, Ok(Some(State::Removed)))
+async fn was_removed(handles: &NodeHandles, node: NodeId) -> bool {
+    matches!(handles.node.standing(node).await, Ok(Some(State::Removed)))
 }
 
 /// Recovers the cluster on this node after permanent loss of quorum. If `without` does not list
 /// every voter that would be dropped, fails with a message that names them and explains the
 /// consequences.
 async fn recover(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     cluster: &Cluster,
     without: &[String],
 ) -> Result<Answer, Failure> {
-    let me = hosted.node.id();
+    let me = handles.node.id();
     let mut given_up = Vec::new();
     for node in without {
-        given_up.push(resolve_strictly(&hosted.node, node).await?);
+        given_up.push(resolve_strictly(&handles.node, node).await?);
     }
     let failed = |error: ClusterError| failure(me, "", None, &error);
     match cluster.recover(given_up).await {

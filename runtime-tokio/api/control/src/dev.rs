@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::time::{Instant, sleep};
 
-use crate::handles::{Hosted, Replies, send};
-use crate::protocol::dev::{DevAsk, DevNodeDoc};
+use crate::handles::{NodeHandles, Replies, send};
+use crate::protocol::dev::{DevNodeDoc, DevRequest};
 use crate::protocol::{Failure, Reply};
 use crate::{lines, socket};
 
@@ -31,7 +31,7 @@ pub fn default_directory(data: &Path) -> PathBuf {
 }
 
 /// The supervisor answers once the cluster has formed.
-pub async fn request(dir: &Path, ask: &DevAsk) -> Result<Vec<DevNodeDoc>, Failure> {
+pub async fn request(dir: &Path, ask: &DevRequest) -> Result<Vec<DevNodeDoc>, Failure> {
     let until = Instant::now() + STARTUP_GRACE;
     let stopped = || {
         let message = format!("no cluster is running in {}: run `quorate dev`", dir.display());
@@ -49,9 +49,13 @@ pub async fn request(dir: &Path, ask: &DevAsk) -> Result<Vec<DevNodeDoc>, Failur
     lines::read(&mut stream).await.ok().flatten().ok_or_else(stopped)?
 }
 
-pub(crate) async fn answer(hosted: &Hosted, ask: DevAsk, replies: &Replies) -> Result<(), Failure> {
+pub(crate) async fn answer(
+    handles: &NodeHandles,
+    ask: DevRequest,
+    replies: &Replies,
+) -> Result<(), Failure> {
     let other = || Failure::not_found("this node was not started by `quorate dev`");
-    for node in request(directory_of(&hosted.data).ok_or_else(other)?, &ask).await? {
+    for node in request(directory_of(&handles.data).ok_or_else(other)?, &ask).await? {
         send(replies, Reply::DevNode(node)).await?;
     }
     Ok(())

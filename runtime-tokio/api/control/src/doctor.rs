@@ -16,7 +16,7 @@ use quorate_core::cluster::SuspensionState;
 use quorate_core::machine::{NodeId, WallTime, bug};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
-use quorate_runtime_tokio::node::cluster::Seat;
+use quorate_runtime_tokio::node::cluster::MemberRole;
 use quorate_runtime_tokio::node::data_dir::{
     DataDirError, IDENTITY_FILE, has_lost_journal, node_id,
 };
@@ -25,7 +25,7 @@ use quorate_units::{format_millis, format_size};
 
 use super::date::utc;
 use super::failures::{lost_entries_message, node_failure};
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::protocol::mirror::SideDoc;
 use super::protocol::rollout::{ProposalDoc, RolloutDoc};
 use super::protocol::{CheckDoc, Code, Failure, LongValuesDoc, ReplacedDoc, Reply};
@@ -44,17 +44,17 @@ const MAX_LISTED: usize = 8;
 /// current, which lifts the write fence. If every check passes but the node is no longer running,
 /// the request fails for that reason.
 pub(super) async fn examine(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     trust_disk: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let checks = checks(hosted, trust_disk, &mut peers::Resources::default()).await?;
+    let checks = checks(handles, trust_disk, &mut peers::Resources::default()).await?;
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
         send(replies, Reply::Check(check)).await?;
     }
     // With `--trust-disk` the operator is about to start the node, so a stopped node is no error.
-    match stopped(hosted).filter(|_| !trust_disk) {
+    match stopped(handles).filter(|_| !trust_disk) {
         Some(check) if well => Err(Failure::new(Code::Unreachable, check.finding)),
         Some(check) => send(replies, Reply::Check(check)).await,
         None => Ok(()),
@@ -62,55 +62,55 @@ pub(super) async fn examine(
 }
 
 /// Returns a failed check if the node has run before, and is not running now.
-pub(super) fn stopped(hosted: &Hosted) -> Option<CheckDoc> {
+pub(super) fn stopped(handles: &NodeHandles) -> Option<CheckDoc> {
     let finding = "the node is not running: start its service, or run `quorate up` or `etcd` as before. If it stopped by itself, its log has the cause";
-    let has_stopped = !hosted.running && address::read(&hosted.data).is_some();
+    let has_stopped = !handles.running && address::read(&handles.data).is_some();
     has_stopped.then(|| CheckDoc::fail("node", finding))
 }
 
 /// Runs all checks, and adds what the other nodes report to `resources`.
 pub(super) async fn checks(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     trust_disk: bool,
     resources: &mut peers::Resources,
 ) -> Result<Vec<CheckDoc>, Failure> {
-    let checks = Box::pin(run_checks(hosted, trust_disk, resources));
+    let checks = Box::pin(run_checks(handles, trust_disk, resources));
     let checks = match trust_disk {
         // This changes files, and must not be interrupted.
-        true => check_all_disks(hosted).and_then(|()| checks.map(Ok)).await,
-        false => unless_disk_stalls(hosted, checks).await,
+        true => check_all_disks(handles).and_then(|()| checks.map(Ok)).await,
+        false => unless_disk_stalls(handles, checks).await,
     };
     checks.unwrap_or_else(|failure| Ok(vec![CheckDoc::fail("disk", failure.message)]))
 }
 
 async fn run_checks(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     trust_disk: bool,
     resources: &mut peers::Resources,
 ) -> Result<Vec<CheckDoc>, Failure> {
-    let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };
-    let names = names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?;
+    let untrusted = if trust_disk { super::stores::trust_disk(handles).await? } else { Vec::new() };
+    let names = names::all(handles.first.as_ref().unwrap_or(&handles.node)).await?;
     // This may wait for a frozen node, which the other checks then already know of.
-    let asks_peers = hosted.running && !hosted.node.cluster().is_external();
-    let of_peers = if asks_peers { peers::examine(hosted, &names, resources).await } else { None };
-    let status = hosted.node.quick_status().await.map_err(node_failure)?;
-    let mut checks = store_checks(Store::addressed(hosted), &names).await?;
-    if let Some(progress) = hosted.joining.as_ref().and_then(|joining| joining.progress()) {
+    let asks_peers = handles.running && !handles.node.cluster().is_external();
+    let of_peers = if asks_peers { peers::examine(handles, &names, resources).await } else { None };
+    let status = handles.node.quick_status().await.map_err(node_failure)?;
+    let mut checks = store_checks(Store::addressed(handles), &names).await?;
+    if let Some(progress) = handles.joining.as_ref().and_then(|joining| joining.progress()) {
         checks.insert(0, CheckDoc::fail("join", progress));
     }
-    let warning = hosted.joining.as_ref().and_then(|joining| joining.warning());
+    let warning = handles.joining.as_ref().and_then(|joining| joining.warning());
     checks.extend(warning.map(|warning| CheckDoc::warn("join", warning)));
-    checks.extend(node_checks(hosted, &status, &names).await);
-    checks.extend(super::keys::examine(hosted).await?);
-    if let Some(replaced) = hosted.node.replaced().await.map_err(node_failure)? {
-        checks.push(history(&report::replaced(&hosted.node, replaced)));
+    checks.extend(node_checks(handles, &status, &names).await);
+    checks.extend(super::keys::examine(handles).await?);
+    if let Some(replaced) = handles.node.replaced().await.map_err(node_failure)? {
+        checks.push(history(&report::replaced(&handles.node, replaced)));
     }
-    if let Some(rollout) = &hosted.rollout {
-        let rollout_status = rollout::standing(hosted, rollout, None).await?;
+    if let Some(rollout) = &handles.rollout {
+        let rollout_status = rollout::standing(handles, rollout, None).await?;
         checks.push(rollout_check(&rollout_status));
     }
-    if let Some(of_mirrors) = &hosted.mirror {
-        let used = mirror::in_use(hosted, of_mirrors).await?;
+    if let Some(of_mirrors) = &handles.mirror {
+        let used = mirror::in_use(handles, of_mirrors).await?;
         checks.extend((!used.is_empty()).then(|| mirrors_check(&used)));
         checks.extend(mirror::stores::lapsing(of_mirrors).await?);
         checks.extend(mirror::stores::stalled(of_mirrors, &used).await?);
@@ -119,26 +119,26 @@ async fn run_checks(
             mirror::quota_usage(of_mirrors).await?.map(|(ok, finding)| check("room", ok, finding)),
         );
     }
-    let secondary = visit_secondary(hosted, |store| store_checks(store, &names)).await?;
+    let secondary = visit_secondary(handles, |store| store_checks(store, &names)).await?;
     bug!(doctor_overlooks_stores => let secondary = Vec::new());
     checks.extend(stores::summary(&secondary, &untrusted));
-    if hosted.running && status.in_cluster {
-        if !hosted.node.cluster().is_external() {
-            checks.extend(crate::cluster::examine(hosted).await);
-            checks.extend(crate::cluster::incomplete::examine(hosted).await);
-            checks.extend(crate::cluster::condition::examine(hosted, &names).await);
-            checks.push(crate::cluster::split::examine(hosted).await);
+    if handles.running && status.in_cluster {
+        if !handles.node.cluster().is_external() {
+            checks.extend(crate::cluster::examine(handles).await);
+            checks.extend(crate::cluster::incomplete::examine(handles).await);
+            checks.extend(crate::cluster::condition::examine(handles, &names).await);
+            checks.push(crate::cluster::split::examine(handles).await);
             checks.extend(of_peers);
         }
-        checks.extend(crate::cluster::capacity::examine(hosted).await);
-        checks.extend(app::examine(hosted).await);
-        checks.extend(zone::examine(hosted).await);
+        checks.extend(crate::cluster::capacity::examine(handles).await);
+        checks.extend(app::examine(handles).await);
+        checks.extend(zone::examine(handles).await);
     }
-    checks.extend(super::scrub::examine(hosted, trust_disk).await);
-    checks.extend(super::backup::examine(hosted).await);
-    checks.extend(super::backup::examine_names(hosted).await?);
-    checks.extend(super::recorder::examine(hosted));
-    checks.extend(super::audit::examine(hosted));
+    checks.extend(super::scrub::examine(handles, trust_disk).await);
+    checks.extend(super::backup::examine(handles).await);
+    checks.extend(super::backup::examine_names(handles).await?);
+    checks.extend(super::recorder::examine(handles));
+    checks.extend(super::audit::examine(handles));
     checks.extend(super::traces::examine());
     checks.extend(super::access::connections::examine());
     checks.extend(super::access::certificates::examine());
@@ -150,37 +150,37 @@ async fn store_checks(
     store: Store,
     names: &BTreeMap<String, String>,
 ) -> Result<Vec<CheckDoc>, Failure> {
-    let hosted = &store.hosted;
-    let status = hosted.node.quick_status().await.map_err(node_failure)?;
-    let (peers, _) = hosted.node.peers().await.map_err(node_failure)?;
-    let mut checks = log_checks(hosted, &status, &peers, names);
+    let handles = &store.handles;
+    let status = handles.node.quick_status().await.map_err(node_failure)?;
+    let (peers, _) = handles.node.peers().await.map_err(node_failure)?;
+    let mut checks = log_checks(handles, &status, &peers, names);
     checks.push(match store.writability().await? {
         Writability::Writable => CheckDoc::pass("writes", "accepted"),
         Writability::ReadOnly(why) => CheckDoc::pass("writes", why),
         Writability::Pending(why) => CheckDoc::warn("writes", why),
         Writability::Refused(_, why) => CheckDoc::fail("writes", why),
     });
-    if let Some(LongValuesDoc { elsewhere, nowhere, .. }) = report::long_values(&hosted.node) {
+    if let Some(LongValuesDoc { elsewhere, nowhere, .. }) = report::long_values(&handles.node) {
         checks.push(match nowhere {
             0 if elsewhere == 0 => CheckDoc::pass("long values", "every blob is on this node"),
             0 => CheckDoc::pass(
                 "long values",
                 format!("{elsewhere} blobs are not on this node, and no fetch of them has failed"),
             ),
-            count => CheckDoc::fail("long values", missing_blobs(hosted, count).await?),
+            count => CheckDoc::fail("long values", missing_blobs(handles, count).await?),
         });
     }
-    checks.extend(expulsions::examine(hosted).await?);
-    checks.extend(super::backup::half_restored::examine(&hosted.node).await);
-    checks.extend(super::mounts::examine(&hosted.data).await);
+    checks.extend(expulsions::examine(handles).await?);
+    checks.extend(super::backup::half_restored::examine(&handles.node).await);
+    checks.extend(super::mounts::examine(&handles.data).await);
     Ok(checks)
 }
 
 /// Returns the finding about `count` blobs that no peer provides, with their keys.
-async fn missing_blobs(hosted: &Hosted, count: u64) -> Result<String, Failure> {
-    let snapshot = hosted.node.snapshot().await.map_err(node_failure)?;
+async fn missing_blobs(handles: &NodeHandles, count: u64) -> Result<String, Failure> {
+    let snapshot = handles.node.snapshot().await.map_err(node_failure)?;
     let is_missing = |content: &_| {
-        hosted.node.shelf().is_some_and(|blob_store| blob_store.is_unavailable(content))
+        handles.node.blob_store().is_some_and(|blob_store| blob_store.is_unavailable(content))
     };
     let keys = snapshot.keys_of_blobs(is_missing).await.map_err(node_failure)?;
     let keys = listed(keys.iter().map(|key| format!("`{}`", String::from_utf8_lossy(key))));
@@ -192,35 +192,35 @@ async fn missing_blobs(hosted: &Hosted, count: u64) -> Result<String, Failure> {
 
 /// Checks the node's disk and its cluster membership.
 async fn node_checks(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     status: &Status,
     names: &BTreeMap<String, String>,
 ) -> Vec<CheckDoc> {
-    let mut checks = Vec::from_iter(space::examine(hosted).await);
-    checks.extend(key_problem(hosted).map(|finding| CheckDoc::fail("key", finding)));
-    let condition = hosted.node.cluster().condition().await;
+    let mut checks = Vec::from_iter(space::examine(handles).await);
+    checks.extend(key_problem(handles).map(|finding| CheckDoc::fail("key", finding)));
+    let condition = handles.node.cluster().condition().await;
     let returns = condition.is_ok_and(|condition| condition.returns_unattended);
-    let halt = hosted.node.cluster().halted().await.ok().flatten();
+    let halt = handles.node.cluster().halted().await.ok().flatten();
     let (ok, finding) = match halt.filter(|halt| halt.is_damage()) {
         Some(halt) => (false, halt.to_string()),
-        None => journal(hosted, status, returns),
+        None => journal(handles, status, returns),
     };
     checks.push(check("journal", ok, finding));
-    if let Some(external) = hosted.node.cluster().external() {
+    if let Some(external) = handles.node.cluster().external() {
         checks.push(crate::cluster::external::check(external));
     } else if status.in_cluster {
         checks.push(check("cluster", status.cut_off.is_empty(), voters(&status.cut_off)));
-        if hosted.running && status.stands_aside.is_none() {
-            checks.push(quorum(hosted, status, names).await);
+        if handles.running && status.stands_aside.is_none() {
+            checks.push(quorum(handles, status, names).await);
         }
-    } else if expects_cluster(hosted) && status.stands_aside.is_none() {
-        checks.push(outside_cluster(hosted));
+    } else if expects_cluster(handles) && status.stands_aside.is_none() {
+        checks.push(outside_cluster(handles));
     }
     checks
 }
 
-fn outside_cluster(hosted: &Hosted) -> CheckDoc {
-    let is_etcd_member = hosted.joining.as_ref().is_some_and(|joining| joining.is_etcd_member());
+fn outside_cluster(handles: &NodeHandles) -> CheckDoc {
+    let is_etcd_member = handles.joining.as_ref().is_some_and(|joining| joining.is_etcd_member());
     let problem = match is_etcd_member {
         true => {
             "this member is no longer in a cluster, so it serves no clients. Replace it with an \
@@ -231,7 +231,7 @@ fn outside_cluster(hosted: &Hosted) -> CheckDoc {
              registry and runs no applications. Restart it without --bootstrap"
         }
     };
-    let id = hosted.node.id();
+    let id = handles.node.id();
     CheckDoc::fail(
         "cluster",
         format!("{problem}, or run on a member: quorate cluster add {}", id.short()),
@@ -239,12 +239,12 @@ fn outside_cluster(hosted: &Hosted) -> CheckDoc {
 }
 
 /// Returns why the node could not restart with the key file as it is now.
-fn key_problem(hosted: &Hosted) -> Option<String> {
-    if hosted.first.is_some() || !hosted.running {
+fn key_problem(handles: &NodeHandles) -> Option<String> {
+    if handles.first.is_some() || !handles.running {
         return None;
     }
-    let cause = match node_id(&hosted.data) {
-        Ok(id) if id == hosted.node.id() => return None,
+    let cause = match node_id(&handles.data) {
+        Ok(id) if id == handles.node.id() => return None,
         Ok(_) | Err(DataDirError::Missing(_)) => {
             format!(
                 "{IDENTITY_FILE} was deleted or replaced: run `quorate scrub`, or put back your own copy"
@@ -255,8 +255,8 @@ fn key_problem(hosted: &Hosted) -> Option<String> {
     Some(format!("this node cannot restart: {cause}"))
 }
 
-fn expects_cluster(hosted: &Hosted) -> bool {
-    hosted.joining.as_ref().is_some_and(|joining| joining.expects_cluster())
+fn expects_cluster(handles: &NodeHandles) -> bool {
+    handles.joining.as_ref().is_some_and(|joining| joining.expects_cluster())
 }
 
 fn check(name: &str, ok: bool, finding: String) -> CheckDoc {
@@ -388,8 +388,8 @@ fn refuses_until(from: WallTime) -> String {
 
 /// Checks that this node is an active member, so that it may write and other nodes accept its
 /// writes.
-fn membership(hosted: &Hosted, status: &Status) -> (bool, &'static str) {
-    let me = hosted.node.id();
+fn membership(handles: &NodeHandles, status: &Status) -> (bool, &'static str) {
+    let me = handles.node.id();
     let state = status.members.iter().find(|member| member.node == me).map(|m| m.state);
     // A node that was offline when it was removed learns of that only from its peers' disconnect
     // reasons.
@@ -434,20 +434,20 @@ fn directory(status: &Status) -> (bool, String) {
 
 /// Checks that the journal is current, so that the node can safely vote. The finding gives the
 /// remedy if it is not.
-fn journal(hosted: &Hosted, status: &Status, returns: bool) -> (bool, String) {
+fn journal(handles: &NodeHandles, status: &Status, returns: bool) -> (bool, String) {
     let next = match status.stands_aside {
         None => return (true, "this node's consensus state is intact".into()),
-        Some(_) if hosted.node.cluster().is_external() => {
+        Some(_) if handles.node.cluster().is_external() => {
             let finding = "may be an old copy: stop this node, and start it with an empty data directory. If no newer \
  data exists, run: quorate doctor --trust-disk";
             return (false, finding.into());
         }
-        Some(SuspensionState::Unheard) if has_lost_journal(&hosted.data) && !status.in_cluster => {
+        Some(SuspensionState::Unheard) if has_lost_journal(&handles.data) && !status.in_cluster => {
             let finding = "was lost, so this node does not vote. It fetches the journal again once all \
                  other voters run: start them. If it is in no cluster any more, run: quorate doctor --trust-disk";
             return (false, finding.into());
         }
-        Some(SuspensionState::Unheard) if !status.in_cluster && !expects_cluster(hosted) => {
+        Some(SuspensionState::Unheard) if !status.in_cluster && !expects_cluster(handles) => {
             let finding = "may be an old copy, and records no cluster; if this node has since joined one, \
                  have a member remove it and add it again before the cluster relies on it";
             return (true, finding.into());
@@ -458,7 +458,7 @@ fn journal(hosted: &Hosted, status: &Status, returns: bool) -> (bool, String) {
         Some(SuspensionState::Member) => "have a member remove it",
         Some(SuspensionState::Removed) => "it has been removed: have a member add it again",
     };
-    let me = hosted.node.id();
+    let me = handles.node.id();
     let id = me.short();
     let unattended = "that ends once a leader and all other voters have answered. If they do not: ";
     let unattended = if returns { unattended } else { "" };
@@ -487,7 +487,7 @@ fn voters(cut_off: &[NodeId]) -> String {
 
 /// Checks a store's record log and peers. Reading the log is left to the scrubber.
 fn log_checks(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     status: &Status,
     peers: &[PeerStatus],
     names: &BTreeMap<String, String>,
@@ -498,7 +498,7 @@ fn log_checks(
     };
     let node = &status.node;
     let records = node.next_position;
-    let sound = status.corrupted == 0 || hosted.node.is_repaired(status);
+    let sound = status.corrupted == 0 || handles.node.is_repaired(status);
     check(
         "log",
         sound,
@@ -512,7 +512,7 @@ fn log_checks(
     );
     let (sound, finding) = directory(status);
     check("directory", sound, finding);
-    let (member, finding) = membership(hosted, status);
+    let (member, finding) = membership(handles, status);
     check("membership", member, finding.into());
     if node.passed_over.is_some() {
         let finding = "this node was offline during the last pruning and was skipped; it has all retained \
@@ -546,8 +546,8 @@ fn log_checks(
             }
         },
     );
-    if hosted.running {
-        let (ok, finding) = connected(hosted.node.id(), status, peers, names);
+    if handles.running {
+        let (ok, finding) = connected(handles.node.id(), status, peers, names);
         check("peers", ok, finding);
         for mirror in awaited_mirrors(status, peers) {
             let id = mirror.short();
@@ -588,17 +588,21 @@ fn connected(
 
 /// Checks the cluster's quorum: fails if no majority is reachable or no leader answers, and warns
 /// if any voter is unreachable.
-async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, String>) -> CheckDoc {
+async fn quorum(
+    handles: &NodeHandles,
+    status: &Status,
+    names: &BTreeMap<String, String>,
+) -> CheckDoc {
     let has_majority = status.voters.1 > status.voters.0 / 2;
-    let has_leader = has_majority && crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await;
+    let has_leader = has_majority && crate::cluster::has_leader(handles, LEADER_TIMEOUT).await;
     let mut away = status.voters_away.clone();
     let mut learners_away = Vec::new();
     // The wait may have shown that more voters are unreachable.
-    if let Ok(cluster) = hosted.node.cluster().status().await {
-        let members = report::cluster_members(hosted, cluster).await;
-        let silent = members.iter().filter(|it| it.seat != Seat::Learner && !it.reachable);
+    if let Ok(cluster) = handles.node.cluster().status().await {
+        let members = report::cluster_members(handles, cluster).await;
+        let silent = members.iter().filter(|it| it.seat != MemberRole::Learner && !it.reachable);
         away.extend(silent.map(|it| it.node).filter(|it| !status.voters_away.contains(it)));
-        let silent = members.iter().filter(|it| it.seat == Seat::Learner && !it.reachable);
+        let silent = members.iter().filter(|it| it.seat == MemberRole::Learner && !it.reachable);
         learners_away.extend(silent.map(|it| it.node));
     }
     let voters = status.voters.0;

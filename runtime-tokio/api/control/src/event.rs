@@ -4,27 +4,27 @@ use quorate_app_host::events::{EventError, Events, SubscriptionUpdate};
 use quorate_core::apps::event::Selector;
 use quorate_runtime_tokio::trace::Span;
 
-use super::handles::{Hosted, Replies, send};
-use super::protocol::event::{EventAnswer, EventAsk, EventNews};
+use super::handles::{NodeHandles, Replies, send};
+use super::protocol::event::{EventAnswer, EventNews, EventRequest};
 use super::protocol::{Blob, Code, Failure, Reply};
 
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: EventAsk,
+    handles: &NodeHandles,
+    request: EventRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let events = events(hosted)?;
+    let events = events(handles)?;
     match request {
-        EventAsk::Publish { subject, value, app } => {
+        EventRequest::Publish { subject, value, app } => {
             let delivery =
                 events.publish_as(app, subject.clone(), value.0).map_err(event_failure)?;
             let (listeners, nodes) = (delivery.listeners as u64, delivery.nodes as u64);
             let subject = subject.to_string();
-            let announced = hosted.node.is_large().await.unwrap_or(false);
+            let announced = handles.node.is_large().await.unwrap_or(false);
             let published = EventAnswer::Published { subject, listeners, nodes, announced };
             send(replies, Reply::Event(published)).await
         }
-        EventAsk::Listen { subjects, apps } => {
+        EventRequest::Listen { subjects, apps } => {
             let selector = Selector { subjects, apps, ..Selector::default() };
             let mut listener = events.subscribe(selector, None).await.map_err(event_failure)?;
             loop {
@@ -45,8 +45,8 @@ pub(super) async fn answer(
 
 /// Returns the node's pub/sub handle. Fails unless the node is running and the request addresses
 /// the main store.
-pub fn events(hosted: &Hosted) -> Result<&Events, Failure> {
-    hosted.events.as_ref().ok_or_else(|| {
+pub fn events(handles: &NodeHandles) -> Result<&Events, Failure> {
+    handles.events.as_ref().ok_or_else(|| {
         let message = "events require a running node and are available only in the main store";
         Failure::unreachable(message)
     })

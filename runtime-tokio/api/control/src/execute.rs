@@ -20,13 +20,13 @@ use quorate_runtime_tokio::node::watch::{Update, WatchError};
 use super::address;
 use super::audit;
 use super::failures::{node_failure, write_failure};
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::ids::full_id;
 #[doc(hidden)]
 pub use super::list::check_complete;
 use super::list::list;
 use super::nodes::{check_not_removed, resolve, resolve_strictly};
-use super::protocol::key::KeyAsk;
+use super::protocol::key::KeyRequest;
 use super::protocol::{Blob, Failure, Pattern, Reply, Request};
 use super::redaction;
 use super::token::is_listed;
@@ -42,15 +42,15 @@ use crate::boxed::boxed;
 pub type Executing = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Executes `request`. The last reply is always [`Reply::End`] or [`Reply::Failure`].
-pub fn execute(hosted: Arc<Hosted>, request: Request, replies: Replies) -> Executing {
+pub fn execute(handles: Arc<NodeHandles>, request: Request, replies: Replies) -> Executing {
     // The future may be moved to another task.
-    let work = audit::inherit(execute_and_audit(hosted, request, replies));
+    let work = audit::inherit(execute_and_audit(handles, request, replies));
     Box::pin(redaction::scope(redaction::is_concealed(), work))
 }
 
-async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Replies) {
+async fn execute_and_audit(handles: Arc<NodeHandles>, request: Request, replies: Replies) {
     let audited = request.properties().audit;
-    let done = audit::around(&hosted, audited, perform(&hosted, request, &replies)).await;
+    let done = audit::around(&handles, audited, perform(&handles, request, &replies)).await;
     let last = match done {
         Ok(()) => Reply::End,
         Err(failure) => Reply::Failure(redaction::filter(failure)),
@@ -60,14 +60,18 @@ async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Repli
 }
 
 #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
-async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result<(), Failure> {
-    if let Some(joining) = &hosted.joining
+async fn perform(
+    handles: &NodeHandles,
+    request: Request,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    if let Some(joining) = &handles.joining
         && (request.changes() || request.properties().needs_running_node)
     {
         joining.wait_after_start().await;
     }
-    is_open(hosted, &request)?;
-    let node = &hosted.node;
+    is_open(handles, &request)?;
+    let node = &handles.node;
     match request {
         Request::Put { .. }
         | Request::Delete { .. }
@@ -77,13 +81,13 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         | Request::SetRemove { .. }
         | Request::SetChange { .. }
         | Request::Batch { .. } => {
-            send(replies, Reply::Written(change(hosted, request, None).await?)).await
+            send(replies, Reply::Written(change(handles, request, None).await?)).await
         }
         Request::PutLong { .. } => {
             unreachable!("blob uploads are handled by the transport that receives them")
         }
         Request::GetLong { reference, from, to } => {
-            blob_stream::read(hosted, reference, (from, to), replies).await
+            blob_stream::read(handles, reference, (from, to), replies).await
         }
         Request::Get { key } => get(node, &key, replies).await,
         Request::List { prefix, from, to, limit, lines, plain } => {
@@ -95,84 +99,84 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Heads { key } => versions(node, &key, None, replies).await,
         Request::Watch { pattern } => watch(node, pattern, replies).await,
         Request::Import { .. } | Request::ImportPage { .. } => {
-            import::answer(hosted, request, replies).await
+            import::answer(handles, request, replies).await
         }
         Request::Invite { node: invited, mirror, plaintext } => {
             if mirror && !plaintext {
-                mirror::stores::check_store(None, &hosted.node).await?;
+                mirror::stores::check_store(None, &handles.node).await?;
             }
-            send(replies, invite(hosted, &invited, mirror).await?).await
+            send(replies, invite(handles, &invited, mirror).await?).await
         }
-        Request::Join { ticket } => send(replies, join(hosted, &ticket).await?).await,
+        Request::Join { ticket } => send(replies, join(handles, &ticket).await?).await,
         Request::Remove { node: removed, leave } => {
-            let already = remove(hosted, &removed, leave).await?;
+            let already = remove(handles, &removed, leave).await?;
             send(replies, already).await
         }
-        Request::Sync { node: peer, limit_ms } => sync(hosted, peer, limit_ms, replies).await,
-        Request::Store { ask } => boxed(|| store::answer(hosted, ask, replies)).await,
-        Request::Snapshot { ask } => boxed(|| snapshot::answer(hosted, ask, replies)).await,
-        Request::Token { ask } => token::answer(hosted, ask, replies).await,
-        Request::Names { ask } => aliases::answer(hosted, ask, replies).await,
+        Request::Sync { node: peer, limit_ms } => sync(handles, peer, limit_ms, replies).await,
+        Request::Store { ask } => boxed(|| store::answer(handles, ask, replies)).await,
+        Request::Snapshot { ask } => boxed(|| snapshot::answer(handles, ask, replies)).await,
+        Request::Token { ask } => token::answer(handles, ask, replies).await,
+        Request::Names { ask } => aliases::answer(handles, ask, replies).await,
         Request::Ping => Ok(()),
         Request::Status { quick } => {
             let status =
-                stores::unless_disk_stalls(hosted, Box::pin(status(hosted, quick))).await??;
+                stores::unless_disk_stalls(handles, Box::pin(status(handles, quick))).await??;
             send(replies, Reply::Status(Box::new(status))).await
         }
         Request::Peers => peers(node, replies).await,
         Request::Doctor { trust_disk } => {
-            boxed(|| doctor::examine(hosted, trust_disk, replies)).await
+            boxed(|| doctor::examine(handles, trust_disk, replies)).await
         }
         Request::Scrub { since_ms } => {
-            boxed(|| crate::scrub::answer(hosted, since_ms, replies)).await
+            boxed(|| crate::scrub::answer(handles, since_ms, replies)).await
         }
         Request::Cluster { timeout_ms, ask } => {
-            cluster::stream(hosted, timeout_ms, *ask, replies).await
+            cluster::stream(handles, timeout_ms, *ask, replies).await
         }
-        Request::Rollout { ask } => boxed(|| rollout::answer(hosted, ask, replies)).await,
-        Request::Mirror { ask } => boxed(|| mirror::answer(hosted, ask, replies)).await,
+        Request::Rollout { ask } => boxed(|| rollout::answer(handles, ask, replies)).await,
+        Request::Mirror { ask } => boxed(|| mirror::answer(handles, ask, replies)).await,
         Request::App { timeout_ms, ask } => {
-            boxed(|| app::answer(hosted, timeout_ms, *ask, replies)).await
+            boxed(|| app::answer(handles, timeout_ms, *ask, replies)).await
         }
         Request::Service { timeout_ms, ask } => {
-            service::answer(hosted, timeout_ms, ask, replies).await
+            service::answer(handles, timeout_ms, ask, replies).await
         }
-        Request::Zone { ask } => boxed(|| zone::answer(hosted, ask, replies)).await,
-        Request::Backup { ask } => boxed(|| backup::answer(hosted, ask, replies)).await,
-        Request::Key { ask } => send(replies, key(hosted, ask).await?).await,
-        Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,
-        Request::Audit { query } => audit::answer(hosted, *query, replies).await,
-        Request::Root { publish } => send(replies, proof::root(hosted, publish).await?).await,
+        Request::Zone { ask } => boxed(|| zone::answer(handles, ask, replies)).await,
+        Request::Backup { ask } => boxed(|| backup::answer(handles, ask, replies)).await,
+        Request::Key { ask } => send(replies, key(handles, ask).await?).await,
+        Request::JoinToken { ask } => joining::tokens::answer(handles, ask, replies).await,
+        Request::Audit { query } => audit::answer(handles, *query, replies).await,
+        Request::Root { publish } => send(replies, proof::root(handles, publish).await?).await,
         Request::Prove { key, prefix } => {
-            send(replies, proof::prove(hosted, key, prefix).await?).await
+            send(replies, proof::prove(handles, key, prefix).await?).await
         }
-        Request::Capture => recorder::capture(hosted, replies).await,
-        Request::Isolate { isolated } => isolate(hosted, isolated).await,
-        Request::Dev { ask } => crate::dev::answer(hosted, ask, replies).await,
-        Request::Event { ask } => event::answer(hosted, ask, replies).await,
+        Request::Capture => recorder::capture(handles, replies).await,
+        Request::Isolate { isolated } => isolate(handles, isolated).await,
+        Request::Dev { ask } => crate::dev::answer(handles, ask, replies).await,
+        Request::Event { ask } => event::answer(handles, ask, replies).await,
     }
 }
 
 /// Cuts the node off from its peers, or reconnects it.
-async fn isolate(hosted: &Hosted, isolated: bool) -> Result<(), Failure> {
-    hosted.joining.iter().for_each(|joining| joining.streams().isolate(isolated));
+async fn isolate(handles: &NodeHandles, isolated: bool) -> Result<(), Failure> {
+    handles.joining.iter().for_each(|joining| joining.streams().isolate(isolated));
     if !isolated {
-        for contact in hosted.node.contacts().await? {
+        for contact in handles.node.contacts().await? {
             // Unblocking also resets the pause between connection attempts.
-            hosted.node.block(contact.node, false).await?;
+            handles.node.block(contact.node, false).await?;
         }
     }
     Ok(())
 }
 
-async fn status(hosted: &Hosted, quick: bool) -> Result<crate::protocol::StatusDoc, Failure> {
-    let mut status = stores::status(hosted, quick).await?;
-    status.restoring = crate::backup::is_restoring(hosted);
-    status.split = cluster::split::describe(hosted).await;
-    status.health = match hosted.running {
+async fn status(handles: &NodeHandles, quick: bool) -> Result<crate::protocol::StatusDoc, Failure> {
+    let mut status = stores::status(handles, quick).await?;
+    status.restoring = crate::backup::is_restoring(handles);
+    status.split = cluster::split::describe(handles).await;
+    status.health = match handles.running {
         true if quick => None,
-        true => Some(Box::pin(crate::health::assess(hosted, &status)).await?),
-        false => crate::health::of_stopped_node(hosted),
+        true => Some(Box::pin(crate::health::assess(handles, &status)).await?),
+        false => crate::health::of_stopped_node(handles),
     };
     Ok(status)
 }
@@ -242,20 +246,20 @@ async fn watch(node: &Node, pattern: Pattern, replies: &Replies) -> Result<(), F
 }
 
 async fn sync(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     peer: Option<String>,
     limit_ms: u64,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let node = &hosted.node;
+    let node = &handles.node;
     let peer = match peer {
         // Node aliases are stored in the main store.
-        Some(peer) => Some(resolve(hosted.first.as_ref().unwrap_or(node), &peer).await?),
+        Some(peer) => Some(resolve(handles.first.as_ref().unwrap_or(node), &peer).await?),
         None => None,
     };
     let limit = Duration::from_millis(limit_ms);
     let mut synced = node.sync(peer, limit).await?;
-    stores::sync_secondary(hosted, &mut synced, peer, limit).await?;
+    stores::sync_secondary(handles, &mut synced, peer, limit).await?;
     if synced.is_empty() {
         let problem = match peer {
             None => "no other node is connected".to_owned(),
@@ -285,7 +289,7 @@ async fn sync(
     }
     let late = synced.iter().filter(|one| !one.in_sync && !one.full).count();
     let blobs = match synced.iter().any(|one| one.in_sync) {
-        true => stores::sync_blobs(hosted, peer, limit).await?,
+        true => stores::sync_blobs(handles, peer, limit).await?,
         false => 0,
     };
     let missing_blobs = Some(blobs as u64).filter(|it| *it > 0);
@@ -320,16 +324,16 @@ pub async fn nothing_at(node: &Node, key: &Blob) -> Result<Failure, Failure> {
 }
 
 /// Invites the node with the given id, as a member or as a mirror, and returns the ticket.
-async fn invite(hosted: &Hosted, text: &str, mirror: bool) -> Result<Reply, Failure> {
+async fn invite(handles: &NodeHandles, text: &str, mirror: bool) -> Result<Reply, Failure> {
     let invited = match full_id(text) {
         Ok(id) => id,
         // A node that is already known may also be given by alias or id prefix.
         Err(wrong) => {
-            let resolved = resolve(hosted.first.as_ref().unwrap_or(&hosted.node), text).await;
+            let resolved = resolve(handles.first.as_ref().unwrap_or(&handles.node), text).await;
             resolved.map_err(|_| wrong)?
         }
     };
-    if invited == hosted.node.id() {
+    if invited == handles.node.id() {
         return Err(Failure::usage(
             "that is this node's own id: run `quorate id` on the node that you want to invite",
         ));
@@ -339,55 +343,55 @@ async fn invite(hosted: &Hosted, text: &str, mirror: bool) -> Result<Reply, Fail
             format!("`{invited}` is not a valid node id: it is not an Ed25519 public key");
         return Err(Failure::usage(message));
     }
-    if let (Some(main), false) = (&hosted.first, mirror) {
+    if let (Some(main), false) = (&handles.first, mirror) {
         check_not_removed(main, invited).await?;
     }
-    let is_first = !mirror && joining::own_name::is_first_invitation(hosted).await?;
+    let is_first = !mirror && joining::own_name::is_first_invitation(handles).await?;
     let ticket = match mirror {
-        false => hosted.node.invite(invited).await,
-        true => hosted.node.invite_mirror(invited).await,
+        false => handles.node.invite(invited).await,
+        true => handles.node.invite_mirror(invited).await,
     };
-    let ticket = ticket.map_err(|error| write_failure(hosted, error))?;
+    let ticket = ticket.map_err(|error| write_failure(handles, error))?;
     if is_first {
-        joining::own_name::request(hosted);
+        joining::own_name::request(handles);
     }
     let local = ticket.contacts.iter().all(|contact| is_loopback(&contact.address));
     Ok(Reply::Ticket { ticket: ticket.to_string(), node: invited.to_string(), local })
 }
 
-async fn join(hosted: &Hosted, ticket: &str) -> Result<Reply, Failure> {
-    let node = &hosted.node;
+async fn join(handles: &NodeHandles, ticket: &str) -> Result<Reply, Failure> {
+    let node = &handles.node;
     let ticket = ticket.parse::<Ticket>().map_err(|error| Failure::usage(error.to_string()))?;
     // A member may join again for new addresses, and a founder to recover its store from a mirror.
     let founding = node.quick_status().await?.founding;
     let is_new = founding != Some(ticket.founding) && ticket.founding.founder != node.id();
     if let Some(own) = ticket.contacts.iter().find(|it| is_new && it.node == node.id()) {
-        address::check_is_only_guest(hosted, &own.address).await?;
+        address::check_is_only_guest(handles, &own.address).await?;
     }
     let store = node.join(ticket).await?;
     if is_new {
-        joining::own_name::request(hosted);
+        joining::own_name::request(handles);
     }
     Ok(Reply::Joined { store: store.to_string() })
 }
 
 /// Without the founder nobody could approve a new key, so revoking one that it invited is a removal.
-async fn key(hosted: &Hosted, ask: KeyAsk) -> Result<Reply, Failure> {
-    if let KeyAsk::Revoke { node, since_ms: None, key_file: None } = &ask
-        && hosted.first.is_none()
-        && crate::keys::has_lost_founder(hosted).await?
-        && let revoked = resolve_strictly(&hosted.node, node).await?
-        && joining::expulsion::plan(hosted, revoked).await?.is_some()
+async fn key(handles: &NodeHandles, ask: KeyRequest) -> Result<Reply, Failure> {
+    if let KeyRequest::Revoke { node, since_ms: None, key_file: None } = &ask
+        && handles.first.is_none()
+        && crate::keys::has_lost_founder(handles).await?
+        && let revoked = resolve_strictly(&handles.node, node).await?
+        && joining::expulsion::plan(handles, revoked).await?.is_some()
     {
-        return remove(hosted, node, false).await;
+        return remove(handles, node, false).await;
     }
-    crate::keys::answer(hosted, ask).await.map(Reply::Key)
+    crate::keys::answer(handles, ask).await.map(Reply::Key)
 }
 
 /// Removes the member identified by `text` from the mesh. Removing this node itself requires
 /// `leave`.
-async fn remove(hosted: &Hosted, text: &str, leave: bool) -> Result<Reply, Failure> {
-    let node = &hosted.node;
+async fn remove(handles: &NodeHandles, text: &str, leave: bool) -> Result<Reply, Failure> {
+    let node = &handles.node;
     let removed = resolve_strictly(node, text).await?;
     if removed == node.id() && !leave {
         let message = "that is this node, which would leave the mesh and could never write again: pass --leave to confirm";
@@ -403,17 +407,17 @@ async fn remove(hosted: &Hosted, text: &str, leave: bool) -> Result<Reply, Failu
         return Err(Failure::not_found(message));
     };
     let already = member.state == State::Removed;
-    if let Some(ends) = joining::expulsion::plan(hosted, removed).await? {
-        joining::expulsion::expel(hosted, removed, ends).await?;
+    if let Some(ends) = joining::expulsion::plan(handles, removed).await? {
+        joining::expulsion::expel(handles, removed, ends).await?;
     } else if !already {
         if leave {
-            stores::hand_over(hosted).await?;
+            stores::hand_over(handles).await?;
         }
         node.remove(removed).await.map_err(|error| match error {
             NodeError::Votes { node: voter, error } => {
                 refusals::still_votes(node.id(), voter, &error)
             }
-            error => write_failure(hosted, error),
+            error => write_failure(handles, error),
         })?;
     }
     let cut_off = node.cluster().cut_off().await;

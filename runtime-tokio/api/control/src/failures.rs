@@ -11,14 +11,14 @@ use quorate_runtime_tokio::node::content::ContentError;
 use quorate_runtime_tokio::node::data_dir::{DataDirError, awaits_rebuild, home_of};
 
 use super::backup_state::restore_advice;
-use super::handles::Hosted;
+use super::handles::NodeHandles;
 use super::protocol::{Code, Failure};
 
 /// Converts the error of a write into a failure, adding the remedy where one is known.
-pub(super) fn write_failure(hosted: &Hosted, error: NodeError) -> Failure {
+pub(super) fn write_failure(handles: &NodeHandles, error: NodeError) -> Failure {
     match error {
-        NodeError::Write(WriteError::CatchingUp) if hosted.node.was_suspect() => {
-            let remedy = if hosted.running {
+        NodeError::Write(WriteError::CatchingUp) if handles.node.was_suspect() => {
+            let remedy = if handles.running {
                 "writes resume once every member has confirmed that no entries are missing"
             } else {
                 "start the node with `quorate up`, so that the other members can supply any missing entries"
@@ -27,11 +27,11 @@ pub(super) fn write_failure(hosted: &Hosted, error: NodeError) -> Failure {
                 "{} is a copy, an old backup or damaged, and writing from it could fork this \
                  node's chain: {remedy}; or, if no newer data exists anywhere, accept it with \
                  `quorate doctor --trust-disk`",
-                hosted.data.display()
+                handles.data.display()
             );
             Failure::refused(message)
         }
-        NodeError::Write(WriteError::NotAMember) if home_of(&hosted.data).is_some() => {
+        NodeError::Write(WriteError::NotAMember) if home_of(&handles.data).is_some() => {
             let message = "this node is not a member of the store yet: a member that has the store \
                            invites it as soon as they are connected. Try again in a moment";
             Failure::refused(message)

@@ -33,7 +33,7 @@ const LARGE_REPLY_BYTES: usize = 64 << 10;
 
 /// A node that serves requests.
 #[derive(Clone, Debug)]
-pub struct Hosted {
+pub struct NodeHandles {
     pub node: Node,
     pub data: PathBuf,
     /// Whether the node is listening and connected to peers (`quorate up`), rather than opened for
@@ -113,11 +113,11 @@ impl EtcdStats {
     }
 }
 
-impl Hosted {
+impl NodeHandles {
     /// Creates the handle for a secondary store of a running node. `first` is the main store, which
     /// has the node aliases.
-    pub fn further(node: Node, data: PathBuf, first: Option<Node>) -> Hosted {
-        Hosted {
+    pub fn further(node: Node, data: PathBuf, first: Option<Node>) -> NodeHandles {
+        NodeHandles {
             node,
             data,
             running: true,
@@ -142,8 +142,8 @@ impl Hosted {
 
     /// Makes this handle use the Merkle trees of the node's other handles.
     #[must_use]
-    pub fn with_provers(self, provers: &Provers) -> Hosted {
-        Hosted { provers: provers.clone(), ..self }
+    pub fn with_provers(self, provers: &Provers) -> NodeHandles {
+        NodeHandles { provers: provers.clone(), ..self }
     }
 }
 

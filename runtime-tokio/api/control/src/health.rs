@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use quorate_core::apps::record::State;
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::Filter;
-use quorate_runtime_tokio::node::cluster::{self, Seat};
+use quorate_runtime_tokio::node::cluster::{self, MemberRole};
 
 use crate::doctor::peers::{Resources, own_resources};
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::app::{AppDoc, NodeDoc};
 use crate::protocol::health::{
     AppHealthDoc, HealthDoc, NodeHealthDoc, NodeState, QuorumDoc, Verdict,
@@ -29,26 +29,29 @@ struct Sources<'a> {
     resources: Resources,
 }
 
-pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<HealthDoc, Failure> {
+pub(crate) async fn assess(
+    handles: &NodeHandles,
+    status: &StatusDoc,
+) -> Result<HealthDoc, Failure> {
     // A node that cannot be examined is when its status is needed most.
     let unexamined = |failure: Failure| vec![CheckDoc::fail("doctor", failure.message)];
     let mut resources = Resources::default();
-    resources.usage.insert(status.node.clone(), own_resources(hosted));
+    resources.usage.insert(status.node.clone(), own_resources(handles));
     let mut problems =
-        doctor::checks(hosted, false, &mut resources).await.unwrap_or_else(unexamined);
+        doctor::checks(handles, false, &mut resources).await.unwrap_or_else(unexamined);
     problems.retain(|check| !check.ok || check.warning);
     problems.sort_by_key(|check| check.ok);
-    let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
-    let disconnects = hosted.node.let_go().await.map_err(node_failure)?.into_iter().collect();
+    let (peers, metrics) = handles.node.peers().await.map_err(node_failure)?;
+    let disconnects = handles.node.let_go().await.map_err(node_failure)?.into_iter().collect();
     let mut peers = report::peers(peers, &disconnects, &metrics);
     // Why an earlier connection ended says nothing about a node that is up.
     peers.iter_mut().filter(|peer| peer.state == "open").for_each(|peer| peer.error = None);
-    let cluster = hosted.node.cluster();
-    let overview = Overview::read(hosted).await;
+    let cluster = handles.node.cluster();
+    let overview = Overview::read(handles).await;
     let sources = Sources {
         status,
         peers: peers.iter().map(|peer| (peer.node.as_str(), peer)).collect(),
-        aliases: names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?,
+        aliases: names::all(handles.first.as_ref().unwrap_or(&handles.node)).await?,
         cluster: cluster
             .status()
             .await
@@ -67,7 +70,7 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
         )
     });
     let quorum = sources.cluster.as_ref().map(|cluster| {
-        let voters = cluster.members.iter().filter(|member| member.seat != Seat::Learner);
+        let voters = cluster.members.iter().filter(|member| member.seat != MemberRole::Learner);
         let is_up = |voter: &&quorate_core::cluster::MemberStatus| {
             let id = voter.node.to_string();
             let is_silent =
@@ -82,7 +85,7 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
             leader: cluster.leader.map(|leader| leader.to_string()),
         }
     });
-    let mut addresses = addresses(hosted);
+    let mut addresses = addresses(handles);
     let app = |(app, _): &(AppDoc, _)| {
         let mut services = addresses.remove(&app.name).unwrap_or_default();
         services.sort();
@@ -90,15 +93,15 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
         describe_app(app, [app.deployment.urls.clone(), services].concat(), overview.is_current)
     };
     let apps = overview.apps.iter().map(app).collect();
-    let mirror_backup = crate::mirror::backup::describe_last(hosted).await;
+    let mirror_backup = crate::mirror::backup::describe_last(handles).await;
     let verdict = Verdict::of(&problems);
     let health = HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup };
     Ok(crate::redaction::filter(health))
 }
 
 /// Returns the health of a node that has run before. It knows nothing of the others' states.
-pub(crate) fn of_stopped_node(hosted: &Hosted) -> Option<HealthDoc> {
-    let problems = vec![doctor::stopped(hosted)?];
+pub(crate) fn of_stopped_node(handles: &NodeHandles) -> Option<HealthDoc> {
+    let problems = vec![doctor::stopped(handles)?];
     let verdict = Verdict::of(&problems);
     Some(HealthDoc {
         verdict,
@@ -128,9 +131,9 @@ impl Sources<'_> {
             Some((node, _)) if self.cluster.as_ref().is_some_and(|it| it.leader == Some(node)) => {
                 Some("leader")
             }
-            Some((_, Seat::Voter)) => Some("voter"),
-            Some((_, Seat::Witness)) => Some("witness"),
-            Some((_, Seat::Learner)) => Some("learner"),
+            Some((_, MemberRole::Voter)) => Some("voter"),
+            Some((_, MemberRole::Witness)) => Some("witness"),
+            Some((_, MemberRole::Learner)) => Some("learner"),
             None => (member.state == "mirror").then_some("mirror"),
         };
         let address =
@@ -158,9 +161,11 @@ impl Sources<'_> {
 }
 
 /// Returns the addresses of the services that pass their checks, by application.
-fn addresses(hosted: &Hosted) -> BTreeMap<String, Vec<String>> {
+fn addresses(handles: &NodeHandles) -> BTreeMap<String, Vec<String>> {
     let mut all = BTreeMap::<String, Vec<String>>::new();
-    let Some(known) = hosted.services.as_ref().map(|services| services.known()) else { return all };
+    let Some(known) = handles.services.as_ref().map(|services| services.known()) else {
+        return all;
+    };
     let Some(catalog) = &*known.borrow() else { return all };
     for instance in catalog.find(&Filter::default()).map(|found| found.instance) {
         if let Some(app) =

@@ -17,7 +17,7 @@ use quorate_runtime_tokio::node::content::{ContentError, Reference};
 use quorate_runtime_tokio::node::read::{Item, Value};
 
 use super::failures::{node_failure, write_failure};
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::protocol::{Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
 use super::token::{is_reserved, reserved};
 
@@ -44,7 +44,7 @@ struct ImportOptions {
 
 /// Imports the rows in `request`, or only evaluates them in a dry run, and replies with the result.
 pub(super) async fn answer(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     request: Request,
     replies: &Replies,
 ) -> Result<(), Failure> {
@@ -59,7 +59,7 @@ pub(super) async fn answer(
         _ => unreachable!("only import requests are routed here"),
     };
     let rows = rows.ok_or_else(|| Failure::usage("the import data is not a valid page of rows"))?;
-    let imported = write(hosted, rows, options).await?;
+    let imported = write(handles, rows, options).await?;
     let refused = imported.refused.first().map(|refused| refused.why.clone());
     send(replies, Reply::Imported(imported)).await?;
     // Also fail the request, for clients that do not inspect the per-row results.
@@ -67,20 +67,21 @@ pub(super) async fn answer(
 }
 
 /// Writes the changes in `rows` that the store does not have yet. Fails at the first refused row.
-pub(super) async fn write_rows(hosted: &Hosted, rows: Vec<Row>) -> Result<(), Failure> {
-    let imported = write(hosted, rows, ImportOptions { dry_run: false, keep_going: false }).await?;
+pub(super) async fn write_rows(handles: &NodeHandles, rows: Vec<Row>) -> Result<(), Failure> {
+    let imported =
+        write(handles, rows, ImportOptions { dry_run: false, keep_going: false }).await?;
     imported.refused.into_iter().next().map_or(Ok(()), |refused| Err(refused.why))
 }
 
 async fn write(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     rows: Vec<Row>,
     ImportOptions { dry_run, keep_going }: ImportOptions,
 ) -> Result<ImportedDoc, Failure> {
     let mut done = ImportedDoc { dry_run, ..ImportedDoc::default() };
     // The pins keep the data from being collected before the rows that refer to it are written.
-    let (missing, _pins) = missing_values(&hosted.node, &rows).await?;
-    let all = lacking(&hosted.node, &rows).await?;
+    let (missing, _pins) = missing_values(&handles.node, &rows).await?;
+    let all = lacking(&handles.node, &rows).await?;
     let mut wanted = Vec::with_capacity(all.len());
     for (item, row) in all {
         let key = &rows[item as usize].0;
@@ -116,13 +117,13 @@ async fn write(
             _ if dry_run => done.entries += 1,
             lacking => {
                 if !pack.has_room(lacking.changes()) {
-                    std::mem::take(&mut pack).write(hosted, keep_going, &mut done).await?;
+                    std::mem::take(&mut pack).write(handles, keep_going, &mut done).await?;
                 }
                 pack.push(item, lacking);
             }
         }
     }
-    pack.write(hosted, keep_going, &mut done).await?;
+    pack.write(handles, keep_going, &mut done).await?;
     done.keep_refused(all_are_tried);
     Ok(done)
 }
@@ -137,7 +138,7 @@ pub(super) async fn missing_values(
     for (number, (key, value)) in (0..).zip(rows) {
         let Value::Register(text) = value else { continue };
         let Some(reference) = Reference::read(text) else { continue };
-        pins.extend(node.shelf().map(|blob_store| blob_store.pin(reference.content)));
+        pins.extend(node.blob_store().map(|blob_store| blob_store.pin(reference.content)));
         let item = Item { key: key.to_vec(), value: value.clone(), conflict: false };
         // Probe the last byte, which a partial download does not have.
         let mut download = node
@@ -197,19 +198,19 @@ impl Pack {
     /// writes each row separately, stopping at the first refused row unless `keep_going` is set.
     async fn write(
         self,
-        hosted: &Hosted,
+        handles: &NodeHandles,
         keep_going: bool,
         done: &mut ImportedDoc,
     ) -> Result<(), Failure> {
         if self.items.is_empty() {
             return Ok(());
         }
-        match hosted.node.write(self.changes.clone()).await {
+        match handles.node.write(self.changes.clone()).await {
             Ok(_) => {
                 done.entries += self.items.len() as u64;
                 return Ok(());
             }
-            Err(error) if !is_row_error(&error) => return Err(abort_failure(hosted, error, done)),
+            Err(error) if !is_row_error(&error) => return Err(abort_failure(handles, error, done)),
             Err(_) => {}
         }
         let mut start = 0;
@@ -218,12 +219,12 @@ impl Pack {
             if !keep_going && done.refused.iter().any(|refused| refused.item < item) {
                 continue;
             }
-            match hosted.node.write(changes).await {
+            match handles.node.write(changes).await {
                 Ok(_) => done.entries += 1,
                 Err(error) if is_row_error(&error) => {
-                    done.refused.push(RefusedDoc { item, why: write_failure(hosted, error) });
+                    done.refused.push(RefusedDoc { item, why: write_failure(handles, error) });
                 }
-                Err(error) => return Err(abort_failure(hosted, error, done)),
+                Err(error) => return Err(abort_failure(handles, error, done)),
             }
         }
         Ok(())
@@ -232,9 +233,9 @@ impl Pack {
 
 /// Returns the failure that aborts an import, with the number of rows already written if that is
 /// known.
-fn abort_failure(hosted: &Hosted, error: NodeError, done: &ImportedDoc) -> Failure {
+fn abort_failure(handles: &NodeHandles, error: NodeError, done: &ImportedDoc) -> Failure {
     let is_refused = matches!(error, NodeError::Write(_) | NodeError::Full { .. });
-    let failure = write_failure(hosted, error);
+    let failure = write_failure(handles, error);
     if is_refused { failure.with(IMPORTED, done.entries) } else { failure }
 }
 

@@ -19,23 +19,23 @@ use std::sync::Arc;
 pub use crate::joining_state::{JoinConfig, JoinPolicy, Joining, Secret};
 pub use state::open;
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::Failure;
 
 /// Joins the mesh if necessary, admits other nodes, and helps a mirror's owners to rejoin their
 /// stores. Returns only if this node cannot join.
-pub async fn run(hosted: Hosted, joining: Joining) -> Failure {
-    let hosted = Arc::new(hosted);
+pub async fn run(handles: NodeHandles, joining: Joining) -> Failure {
+    let handles = Arc::new(handles);
     let join = async {
-        client::run(&hosted, &joining).await?;
-        tokio::join!(seeds::verify(&hosted, &joining), crate::mirror::recovery::serve(&hosted));
+        client::run(&handles, &joining).await?;
+        tokio::join!(seeds::verify(&handles, &joining), crate::mirror::recovery::serve(&handles));
         Ok(())
     };
     tokio::select! {
         Err(failure) = join => failure,
-        never = server::run(&hosted, &joining) => match never {},
-        never = expulsion::follow(&hosted) => match never {},
-        never = objections::run(&hosted, &joining) => match never {},
-        never = own_name::run(&hosted, &joining) => match never {},
+        never = server::run(&handles, &joining) => match never {},
+        never = expulsion::follow(&handles) => match never {},
+        never = objections::run(&handles, &joining) => match never {},
+        never = own_name::run(&handles, &joining) => match never {},
     }
 }

@@ -8,7 +8,7 @@ use quorate_runtime_tokio::keys::to_request;
 use quorate_runtime_tokio::node::keys::KeyStatus;
 
 use super::date::now_ms;
-use super::handles::Hosted;
+use super::handles::NodeHandles;
 use super::protocol::key::{KeyDoc, KeysDoc, PeerKeyDoc};
 use super::protocol::{Failure, StatusDoc};
 
@@ -28,8 +28,8 @@ pub(super) fn own_key(status: &KeyStatus) -> KeyDoc {
 /// # Errors
 ///
 /// Fails if the node has stopped.
-pub async fn status(hosted: &Hosted) -> Result<KeysDoc, Failure> {
-    let status = hosted.first.as_ref().unwrap_or(&hosted.node).key_status().await?;
+pub async fn status(handles: &NodeHandles) -> Result<KeysDoc, Failure> {
+    let status = handles.first.as_ref().unwrap_or(&handles.node).key_status().await?;
     let doc = |node: &NodeId, state: State, key: &KnownKey| {
         let state = match state {
             _ if key.revoked => "revoked",
@@ -40,7 +40,7 @@ pub async fn status(hosted: &Hosted) -> Result<KeysDoc, Failure> {
         PeerKeyDoc { node, key: key.key.to_string(), rotations, state: state.to_owned() }
     };
     Ok(KeysDoc {
-        node: hosted.node.id().to_string(),
+        node: handles.node.id().to_string(),
         own: own_key(&status),
         members: status.members.iter().map(|(node, (state, key))| doc(node, *state, key)).collect(),
         pinned: status.pinned.iter().map(|(node, key)| doc(node, State::Active, key)).collect(),
@@ -53,8 +53,8 @@ pub async fn status(hosted: &Hosted) -> Result<KeysDoc, Failure> {
 /// # Errors
 ///
 /// Fails if the node has stopped.
-pub async fn annotate(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
-    let KeysDoc { own, members, .. } = status(hosted).await?;
+pub async fn annotate(handles: &NodeHandles, doc: &mut StatusDoc) -> Result<(), Failure> {
+    let KeysDoc { own, members, .. } = status(handles).await?;
     let is_protected = own.protection.as_deref().is_some_and(|it| it != Protection::File.name());
     doc.key = (own.rotations > 0 || is_protected).then_some(KeyDoc { request: None, ..own });
     for revoked in members.into_iter().filter(|member| member.state == "revoked") {

@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 
 use super::date::now_ms;
 use super::failures::{node_failure, write_failure};
-use super::handles::{Hosted, blocking};
+use super::handles::{NodeHandles, blocking};
 use super::ids::full_id;
 use super::key_status::own_key;
 pub use super::key_status::{annotate, status};
 use super::nodes::resolve_strictly;
-use super::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, RotatedDoc};
+use super::protocol::key::{DecisionDoc, KeyAnswer, KeyRequest, RotatedDoc};
 use super::protocol::{Blob, CheckDoc, Code, Failure};
 use super::stores::{Store, visit_all};
 use super::token;
@@ -36,14 +36,17 @@ pub fn parse_node_id(text: &str) -> Result<NodeId, Failure> {
     full_id(text)
 }
 
-pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer, Failure> {
-    if hosted.first.is_some() {
+pub(super) async fn answer(
+    handles: &NodeHandles,
+    request: KeyRequest,
+) -> Result<KeyAnswer, Failure> {
+    if handles.first.is_some() {
         return Err(Failure::usage("a node has one key for all its stores: omit --store"));
     }
-    let node = &hosted.node;
+    let node = &handles.node;
     let decided = |of: NodeId, result: Result<Decision, KeyError>| {
         let Decision { in_effect, majority, .. } =
-            result.map_err(|error| failure(hosted, error))?;
+            result.map_err(|error| failure(handles, error))?;
         Ok::<_, Failure>(DecisionDoc {
             node: of.to_string(),
             in_effect,
@@ -52,35 +55,35 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
         })
     };
     Ok(match request {
-        KeyAsk::Status => KeyAnswer::Status(Box::new(status(hosted).await?)),
-        KeyAsk::Rotate { window_ms } => {
-            KeyAnswer::Rotated(rotate(hosted, Duration::from_millis(window_ms)).await?)
+        KeyRequest::Status => KeyAnswer::Status(Box::new(status(handles).await?)),
+        KeyRequest::Rotate { window_ms } => {
+            KeyAnswer::Rotated(rotate(handles, Duration::from_millis(window_ms)).await?)
         }
-        KeyAsk::Revoke { node: named, since_ms, key_file } => {
+        KeyRequest::Revoke { node: named, since_ms, key_file } => {
             let (of, stolen) =
-                (resolve_strictly(node, &named).await?, unlock(hosted, key_file).await?);
+                (resolve_strictly(node, &named).await?, unlock(handles, key_file).await?);
             let tokens = match since_ms {
-                Some(_) => tokens_by_store(hosted).await?,
+                Some(_) => tokens_by_store(handles).await?,
                 None => BTreeMap::new(),
             };
             let since = since_ms.map(WallTime);
             let mut decision = decided(of, node.revoke_key(of, since, stolen).await)?;
             if decision.in_effect && !tokens.is_empty() {
-                keep_tokens_revoked(hosted, of, &tokens).await?;
+                keep_tokens_revoked(handles, of, &tokens).await?;
             }
             if let Some(since) = since {
-                decision.kept_until_ms = final_writes(hosted, of, since).await?;
+                decision.kept_until_ms = final_writes(handles, of, since).await?;
             }
             KeyAnswer::Revoked(decision)
         }
-        KeyAsk::Approve { request } => {
+        KeyRequest::Approve { request } => {
             let chain = from_request(&request).ok_or_else(|| {
                 let message = "the request is incomplete or mistyped: copy it again from `quorate key status` on that node";
                 Failure::usage(message)
             })?;
             KeyAnswer::Approved(decided(chain.node(), node.approve_key(chain).await)?)
         }
-        KeyAsk::Forget { node: named } => match full_id(&named)? {
+        KeyRequest::Forget { node: named } => match full_id(&named)? {
             of if node.forget_key(&of) => KeyAnswer::Forgotten { node: of.to_string() },
             of => {
                 return Err(Failure::not_found(format!("no key of {} is remembered", of.short())));
@@ -90,8 +93,8 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
 }
 
 /// Returns whether the founder of the mesh has been removed.
-pub(super) async fn has_lost_founder(hosted: &Hosted) -> Result<bool, Failure> {
-    let members = hosted.node.quick_status().await?.members;
+pub(super) async fn has_lost_founder(handles: &NodeHandles) -> Result<bool, Failure> {
+    let members = handles.node.quick_status().await?.members;
     Ok(members
         .iter()
         .any(|member| member.invited_by == member.node && member.state == State::Removed))
@@ -100,15 +103,15 @@ pub(super) async fn has_lost_founder(hosted: &Hosted) -> Result<bool, Failure> {
 /// Returns the stores in which pruning has made writes of `node` after `since` final, each with the
 /// time of the last one.
 async fn final_writes(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     node: NodeId,
     since: WallTime,
 ) -> Result<BTreeMap<String, u64>, Failure> {
     let read = |store: Store| async move {
-        store.hosted.node.final_after(node, since).await.map_err(node_failure)
+        store.handles.node.final_after(node, since).await.map_err(node_failure)
     };
     let mut kept = BTreeMap::new();
-    for (store, last) in visit_all(hosted, read).await? {
+    for (store, last) in visit_all(handles, read).await? {
         match last {
             Ok(last) => kept.extend(last.map(|last| (store, last.0))),
             Err(Failure { message, .. }) => {
@@ -123,19 +126,19 @@ async fn final_writes(
 type Tokens = BTreeMap<Option<String>, BTreeSet<String>>;
 
 /// Omits the stores that cannot be read, since those must not prevent a revocation.
-async fn tokens_by_store(hosted: &Hosted) -> Result<Tokens, Failure> {
+async fn tokens_by_store(handles: &NodeHandles) -> Result<Tokens, Failure> {
     let list = |store: Store| async move {
         Ok((
             store.declared.as_ref().map(|it| it.name.clone()),
-            token::ids(&store.hosted.node).await?,
+            token::ids(&store.handles.node).await?,
         ))
     };
-    Ok(visit_all(hosted, list).await?.into_iter().filter_map(|(_, listed)| listed.ok()).collect())
+    Ok(visit_all(handles, list).await?.into_iter().filter_map(|(_, listed)| listed.ok()).collect())
 }
 
 /// Repeats the revocations of tokens that were among the discarded writes of `revoked`.
 async fn keep_tokens_revoked(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     revoked: NodeId,
     tokens: &Tokens,
 ) -> Result<(), Failure> {
@@ -145,15 +148,15 @@ async fn keep_tokens_revoked(
         };
         // A secondary store follows the main one after a moment.
         let until = Instant::now() + SWITCH_WAIT.0;
-        while hosted.running
+        while handles.running
             && Instant::now() < until
-            && store.hosted.node.standing(revoked).await? == Some(State::Active)
+            && store.handles.node.standing(revoked).await? == Some(State::Active)
         {
             sleep(SWITCH_WAIT.1).await;
         }
-        token::revoke_again(&store.hosted, valid).await
+        token::revoke_again(&store.handles, valid).await
     };
-    for (store, repeated) in visit_all(hosted, repeat).await? {
+    for (store, repeated) in visit_all(handles, repeat).await? {
         if let Err(Failure { message, .. }) = repeated {
             tracing::warn!(
                 store,
@@ -166,37 +169,37 @@ async fn keep_tokens_revoked(
 }
 
 async fn unlock(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     key_file: Option<Blob>,
 ) -> Result<Option<quorate_core::identity::Identity>, Failure> {
     let Some(Blob(bytes)) = key_file else { return Ok(None) };
     let file =
         KeyFile::decode(&bytes).ok_or_else(|| file_failure(&KeyFileError::Corrupt(bytes.len())))?;
-    let data = hosted.data.clone();
+    let data = handles.data.clone();
     let unlocked = blocking(move || Ok(file.unlock(&data))).await;
     let unlocked = unlocked.map_err(|error| Failure::failed(error.to_string()))?;
     Ok(Some(unlocked.map_err(|error| file_failure(&error))?.0))
 }
 
-async fn rotate(hosted: &Hosted, window: Duration) -> Result<RotatedDoc, Failure> {
-    let chain = hosted.node.rotate_key(window).await.map_err(|error| failure(hosted, error))?;
-    let needs_approval = hosted.node.current_key().await?.is_none();
+async fn rotate(handles: &NodeHandles, window: Duration) -> Result<RotatedDoc, Failure> {
+    let chain = handles.node.rotate_key(window).await.map_err(|error| failure(handles, error))?;
+    let needs_approval = handles.node.current_key().await?.is_none();
     let until = Instant::now() + SWITCH_WAIT.0;
-    let mut pending_stores = pending_stores(hosted, chain.newest()).await?;
-    while hosted.running && !needs_approval && !pending_stores.is_empty() && Instant::now() < until
+    let mut pending_stores = pending_stores(handles, chain.newest()).await?;
+    while handles.running && !needs_approval && !pending_stores.is_empty() && Instant::now() < until
     {
         sleep(SWITCH_WAIT.1).await;
-        pending_stores = self::pending_stores(hosted, chain.newest()).await?;
+        pending_stores = self::pending_stores(handles, chain.newest()).await?;
     }
-    let own = own_key(&hosted.node.key_status().await?);
+    let own = own_key(&handles.node.key_status().await?);
     Ok(RotatedDoc { own, needs_approval, pending_stores })
 }
 
 /// Returns the names of the stores in which this node does not write with `key`.
-async fn pending_stores(hosted: &Hosted, key: NodeId) -> Result<Vec<String>, Failure> {
+async fn pending_stores(handles: &NodeHandles, key: NodeId) -> Result<Vec<String>, Failure> {
     let current =
-        |store: Store| async move { store.hosted.node.current_key().await.map_err(node_failure) };
-    let all = visit_all(hosted, current).await?.into_iter();
+        |store: Store| async move { store.handles.node.current_key().await.map_err(node_failure) };
+    let all = visit_all(handles, current).await?.into_iter();
     Ok(all
         .filter(|(_, current)| !matches!(current, Ok(Some(it)) if *it == key))
         .map(|(name, _)| name)
@@ -204,11 +207,11 @@ async fn pending_stores(hosted: &Hosted, key: NodeId) -> Result<Vec<String>, Fai
 }
 
 /// Returns the findings of `doctor` about keys. There are none until a key is rotated or revoked.
-pub(super) async fn examine(hosted: &Hosted) -> Result<Vec<CheckDoc>, Failure> {
-    if hosted.first.is_some() {
+pub(super) async fn examine(handles: &NodeHandles) -> Result<Vec<CheckDoc>, Failure> {
+    if handles.first.is_some() {
         return Ok(Vec::new());
     }
-    let (status, me) = (hosted.node.key_status().await?, hosted.node.id());
+    let (status, me) = (handles.node.key_status().await?, handles.node.id());
     let (mut checks, newest) = (Vec::new(), status.own.newest());
     let current = status.members.get(&me).map(|(_, key)| key);
     if current.is_some_and(|current| status.own.keys().all(|key| key != current.key)) {
@@ -216,7 +219,7 @@ pub(super) async fn examine(hosted: &Hosted) -> Result<Vec<CheckDoc>, Failure> {
                        copy of that file. If someone else has rotated the key, revoke it on another member";
         checks.push(CheckDoc::fail("key", finding.to_owned()));
     } else if status.own.generation() > 0 && current.is_some() {
-        let pending = pending_stores(hosted, newest).await?;
+        let pending = pending_stores(handles, newest).await?;
         checks.push(match pending.is_empty() {
             true => {
                 CheckDoc::new("key", true, format!("all stores use the key {}", newest.short()))
@@ -244,9 +247,9 @@ pub(super) async fn examine(hosted: &Hosted) -> Result<Vec<CheckDoc>, Failure> {
     Ok(checks)
 }
 
-fn failure(hosted: &Hosted, error: KeyError) -> Failure {
+fn failure(handles: &NodeHandles, error: KeyError) -> Failure {
     let code = match error {
-        KeyError::Node(error) => return write_failure(hosted, *error),
+        KeyError::Node(error) => return write_failure(handles, *error),
         KeyError::File(error) => return file_failure(&error),
         KeyError::NotAMember(_) => Code::NotFound,
         KeyError::OtherNode(_) => Code::Usage,

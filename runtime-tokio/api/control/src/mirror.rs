@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
-use quorate_core::mirror::accounting::{Books, MAX_TRUSTED, MirroredStore, Refusal, Trust};
+use quorate_core::mirror::accounting::{Accounting, MAX_TRUSTED, MirroredStore, Refusal, Trust};
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::statement::{Signed, Token};
 use quorate_core::mirror::{
@@ -22,12 +22,12 @@ use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::mirror::{Mirror, TokenError};
 
 use super::failures::write_failure;
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::ids::{check_prefix_length, full_id};
 use super::nodes::resolve_strictly;
 use super::protocol::mirror::{
-    EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, LeaseDoc, MirrorAnswer, MirrorAsk,
-    MirrorDoc, OwnerDoc, ReturnDoc, SharedDoc, SideDoc,
+    EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, LeaseDoc, MirrorAnswer, MirrorDoc,
+    MirrorRequest, OwnerDoc, ReturnDoc, SharedDoc, SideDoc,
 };
 use super::protocol::{Code, Failure, Reply};
 
@@ -37,25 +37,27 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Executes a mirror request and sends its replies.
 #[allow(clippy::too_many_lines, reason = "one short match arm for each of many requests")]
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: MirrorAsk,
+    handles: &NodeHandles,
+    request: MirrorRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let Some(mirror) = &hosted.mirror else { return Err(Stopped.into()) };
+    let Some(mirror) = &handles.mirror else { return Err(Stopped.into()) };
     let answers = match request {
-        MirrorAsk::Status { owner, store } => status(mirror, owner, store).await?,
-        MirrorAsk::Trust { node, quota_bytes, trusted } => {
+        MirrorRequest::Status { owner, store } => status(mirror, owner, store).await?,
+        MirrorRequest::Trust { node, quota_bytes, trusted } => {
             is_mirror(mirror).await?;
             let node = if trusted {
                 full_id(&node)?
             } else {
-                resolve_owner(hosted, mirror, &node).await?
+                resolve_owner(handles, mirror, &node).await?
             };
             let trust = trusted.then_some(Trust { quota_bytes });
             check_quota(mirror, node, quota_bytes.filter(|_| trusted)).await?;
             mirror.command(Command::Trust { node, trust }).await?;
             let query = move |machine: &Machine| {
-                machine.books().is_some_and(|books| books.trusted().contains_key(&node))
+                machine
+                    .accounting()
+                    .is_some_and(|accounting| accounting.trusted().contains_key(&node))
             };
             let wanted = trusted;
             let trusted = mirror.look(query).await?;
@@ -66,7 +68,7 @@ pub(super) async fn answer(
             let shared_by = shared_by(mirror, node).await?;
             vec![MirrorAnswer::Trusted { node: node.to_string(), trusted, shared_by }]
         }
-        MirrorAsk::Token { node, quota_bytes, lifetime_ms } => {
+        MirrorRequest::Token { node, quota_bytes, lifetime_ms } => {
             is_mirror(mirror).await?;
             let node = full_id(&node)?;
             let lifetime = Duration::from_millis(lifetime_ms);
@@ -78,7 +80,7 @@ pub(super) async fn answer(
             })?;
             vec![MirrorAnswer::Token { node: node.to_string(), token: token.to_string() }]
         }
-        MirrorAsk::Tokens => {
+        MirrorRequest::Tokens => {
             is_mirror(mirror).await?;
             let given = |token: Token| GivenDoc {
                 node: token.owner.to_string(),
@@ -87,26 +89,26 @@ pub(super) async fn answer(
             };
             mirror.tokens().await.into_iter().map(given).map(MirrorAnswer::Given).collect()
         }
-        MirrorAsk::TakeBack { node } => {
+        MirrorRequest::TakeBack { node } => {
             is_mirror(mirror).await?;
-            let node = resolve_owner(hosted, mirror, &node).await?;
+            let node = resolve_owner(handles, mirror, &node).await?;
             mirror.take_tokens_back(node).await.map_err(token_failure)?;
-            let stores = with_accounting(mirror, move |_, books| {
-                let stores = books.account(&node).map(|account| account.stores.iter());
+            let stores = with_accounting(mirror, move |_, accounting| {
+                let stores = accounting.account(&node).map(|account| account.stores.iter());
                 stores.into_iter().flatten().map(ToString::to_string).collect()
             });
             let stores = stores.await?;
             let shared_by = shared_by(mirror, node).await?;
             vec![MirrorAnswer::TakenBack { node: node.to_string(), stores, shared_by }]
         }
-        MirrorAsk::Use { mirror: named, priority, stores, all_stores, plaintext } => {
-            let selection = stores::selection(hosted, &stores, all_stores)?;
-            let id = start_using(hosted, mirror, &named, (priority, selection), plaintext).await?;
-            await_receipts(hosted, mirror, id).await?;
-            annotate_problems(hosted, sides(mirror, Some(id)).await?).await?
+        MirrorRequest::Use { mirror: named, priority, stores, all_stores, plaintext } => {
+            let selection = stores::selection(handles, &stores, all_stores)?;
+            let id = start_using(handles, mirror, &named, (priority, selection), plaintext).await?;
+            await_receipts(handles, mirror, id).await?;
+            annotate_problems(handles, sides(mirror, Some(id)).await?).await?
         }
-        MirrorAsk::List => annotate_problems(hosted, sides(mirror, None).await?).await?,
-        MirrorAsk::Renew { mirror: named } => {
+        MirrorRequest::List => annotate_problems(handles, sides(mirror, None).await?).await?,
+        MirrorRequest::Renew { mirror: named } => {
             let named = resolve_mirror(mirror, named.as_deref()).await?;
             mirror.command(Command::Renew(named)).await?;
             let answered = mirror.until(RESPONSE_TIMEOUT, move |machine| {
@@ -121,26 +123,26 @@ pub(super) async fn answer(
             if let Some((id, why)) = mirror.look(refusal).await? {
                 return Err(Failure::refused(format!("{}: {why}", id.short())));
             }
-            annotate_problems(hosted, sides(mirror, named).await?).await?
+            annotate_problems(handles, sides(mirror, named).await?).await?
         }
-        MirrorAsk::Audit { mirror: named } => {
-            annotate_problems(hosted, audit(mirror, named).await?).await?
+        MirrorRequest::Audit { mirror: named } => {
+            annotate_problems(handles, audit(mirror, named).await?).await?
         }
-        MirrorAsk::Delete { store, mirror: named } => {
-            vec![delete(hosted, mirror, &store, named).await?]
+        MirrorRequest::Delete { store, mirror: named } => {
+            vec![delete(handles, mirror, &store, named).await?]
         }
-        MirrorAsk::Plan { low_bytes } => plan(mirror, low_bytes).await?,
-        MirrorAsk::Collect { low_bytes } => {
+        MirrorRequest::Plan { low_bytes } => plan(mirror, low_bytes).await?,
+        MirrorRequest::Collect { low_bytes } => {
             let plan = plan(mirror, low_bytes).await?;
             let low_bytes = low_watermark(mirror, low_bytes).await?;
             mirror.command(Command::Collect { low_bytes }).await?;
             mirror.look(|_| ()).await?;
             plan
         }
-        MirrorAsk::History => history(mirror).await?,
-        MirrorAsk::Backup { folder } => {
+        MirrorRequest::History => history(mirror).await?,
+        MirrorRequest::Backup { folder } => {
             is_mirror(mirror).await?;
-            vec![backup::run(hosted, mirror, &folder).await?]
+            vec![backup::run(handles, mirror, &folder).await?]
         }
     };
     for answer in answers {
@@ -159,8 +161,11 @@ async fn shared_by(mirror: &Mirror, node: NodeId) -> Result<Option<String>, Fail
 }
 
 /// Returns the status of each mirror that this node uses, including any problem.
-pub(super) async fn in_use(hosted: &Hosted, mirror: &Mirror) -> Result<Vec<SideDoc>, Failure> {
-    let answers = annotate_problems(hosted, sides(mirror, None).await?).await?.into_iter();
+pub(super) async fn in_use(
+    handles: &NodeHandles,
+    mirror: &Mirror,
+) -> Result<Vec<SideDoc>, Failure> {
+    let answers = annotate_problems(handles, sides(mirror, None).await?).await?.into_iter();
     let side = |answer| match answer {
         MirrorAnswer::Side(side) => Some(*side),
         _ => None,
@@ -172,7 +177,9 @@ pub(super) async fn in_use(hosted: &Hosted, mirror: &Mirror) -> Result<Vec<SideD
 /// node is not a mirror.
 pub(super) async fn quota_usage(mirror: &Mirror) -> Result<Option<(bool, String)>, Failure> {
     let query = |machine: &Machine| {
-        machine.books().map(|books| (books.held_bytes(), books.terms().quota_bytes))
+        machine
+            .accounting()
+            .map(|accounting| (accounting.held_bytes(), accounting.terms().quota_bytes))
     };
     let found = mirror.look(query).await?;
     Ok(found.map(|(used, quota)| {
@@ -206,13 +213,17 @@ fn token_failure(error: TokenError) -> Failure {
 
 /// Resolves a full node id, or an id prefix among the nodes that this mirror trusts, that have a
 /// store or token here, or that are members.
-async fn resolve_owner(hosted: &Hosted, mirror: &Mirror, text: &str) -> Result<NodeId, Failure> {
+async fn resolve_owner(
+    handles: &NodeHandles,
+    mirror: &Mirror,
+    text: &str,
+) -> Result<NodeId, Failure> {
     if let Ok(id) = full_id(text) {
         return Ok(id);
     }
-    let query = |_: &Machine, books: &Books| {
-        let owners = books.accounts().map(|(owner, _)| *owner);
-        owners.chain(books.trusted().keys().copied()).collect::<BTreeSet<NodeId>>()
+    let query = |_: &Machine, accounting: &Accounting| {
+        let owners = accounting.accounts().map(|(owner, _)| *owner);
+        owners.chain(accounting.trusted().keys().copied()).collect::<BTreeSet<NodeId>>()
     };
     let mut all = with_accounting(mirror, query).await?;
     all.extend(mirror.tokens().await.into_iter().map(|token| token.owner));
@@ -220,7 +231,7 @@ async fn resolve_owner(hosted: &Hosted, mirror: &Mirror, text: &str) -> Result<N
     all.retain(|id| id.to_string().starts_with(&begins));
     match (all.pop_first(), all.is_empty()) {
         (Some(one), true) => check_prefix_length(text, &one).map(|()| one),
-        _ => resolve_strictly(&hosted.node, text).await,
+        _ => resolve_strictly(&handles.node, text).await,
     }
 }
 
@@ -237,11 +248,11 @@ async fn check_quota(
     quota_bytes: Option<u64>,
 ) -> Result<(), Failure> {
     let Some(wanted) = quota_bytes else { return Ok(()) };
-    let (left, all) = with_accounting(mirror, move |_, books| {
+    let (left, all) = with_accounting(mirror, move |_, accounting| {
         // No quota is reserved for an owner until it has a store on this mirror.
-        let has = books.account(&node).map(|account| account.quota_bytes);
-        let others = has.map_or(0, |has| books.reserved_bytes() - has);
-        let all = books.terms().quota_bytes;
+        let has = accounting.account(&node).map(|account| account.quota_bytes);
+        let others = has.map_or(0, |has| accounting.reserved_bytes() - has);
+        let all = accounting.terms().quota_bytes;
         (all.saturating_sub(others), all)
     })
     .await?;
@@ -268,9 +279,10 @@ async fn is_mirror(mirror: &Mirror) -> Result<(), Failure> {
 /// Runs `query` on this mirror's accounting state. Fails if the node is not a mirror.
 async fn with_accounting<T: Send + 'static>(
     mirror: &Mirror,
-    query: impl FnOnce(&Machine, &Books) -> T + Send + 'static,
+    query: impl FnOnce(&Machine, &Accounting) -> T + Send + 'static,
 ) -> Result<T, Failure> {
-    let found = mirror.look(move |machine| machine.books().map(|books| query(machine, books)));
+    let found = mirror
+        .look(move |machine| machine.accounting().map(|accounting| query(machine, accounting)));
     found.await?.ok_or_else(no_mirror)
 }
 
@@ -289,18 +301,18 @@ async fn status(
         _ => None,
     };
     let (all, bucket) = (owner.is_none() && store.is_none(), stores::bucket(mirror));
-    let answers = with_accounting(mirror, move |machine, books| {
+    let answers = with_accounting(mirror, move |machine, accounting| {
         let mut answers = Vec::new();
         if all {
             answers.push(MirrorAnswer::Status(Box::new(MirrorDoc {
                 bucket,
-                ..overall(machine, books)
+                ..overall(machine, accounting)
             })));
         }
         let begins = |wanted: &Option<String>, id: String| {
             wanted.as_ref().is_some_and(|wanted| id.starts_with(&wanted.to_ascii_lowercase()))
         };
-        for (id, account) in books.accounts() {
+        for (id, account) in accounting.accounts() {
             if all || begins(&owner, id.to_string()) {
                 answers.push(MirrorAnswer::Owner(OwnerDoc {
                     owner: id.to_string(),
@@ -310,10 +322,10 @@ async fn status(
                 }));
             }
         }
-        for (id, stored) in books.stores() {
+        for (id, stored) in accounting.stores() {
             let of_owner = || stored.owners().any(|(of, _)| begins(&owner, of.to_string()));
             if all || begins(&store, id.to_string()) || of_owner() {
-                answers.push(MirrorAnswer::Store(held_doc(books, id, stored, machine.ms())));
+                answers.push(MirrorAnswer::Store(held_doc(accounting, id, stored, machine.ms())));
             }
         }
         answers
@@ -324,36 +336,36 @@ async fn status(
     }
 }
 
-fn overall(machine: &Machine, books: &Books) -> MirrorDoc {
+fn overall(machine: &Machine, accounting: &Accounting) -> MirrorDoc {
     let evicted = machine.gone().into_iter();
     let evicted =
         evicted.map(|(why, (stores, bytes))| (why.to_string(), GoneDoc { stores, bytes }));
     MirrorDoc {
-        stores: books.stores().count() as u64,
-        owners: books.accounts().count() as u64,
-        held_bytes: books.held_bytes(),
-        reserved_bytes: books.reserved_bytes(),
-        quota_bytes: books.terms().quota_bytes,
-        owner_quota_bytes: books.terms().owner_quota_bytes,
-        trusted: books.trusted().keys().map(ToString::to_string).collect(),
+        stores: accounting.stores().count() as u64,
+        owners: accounting.accounts().count() as u64,
+        held_bytes: accounting.held_bytes(),
+        reserved_bytes: accounting.reserved_bytes(),
+        quota_bytes: accounting.terms().quota_bytes,
+        owner_quota_bytes: accounting.terms().owner_quota_bytes,
+        trusted: accounting.trusted().keys().map(ToString::to_string).collect(),
         gone: evicted.collect(),
         bucket: None,
         shared: machine.shared_owners().map(shared_doc).collect(),
     }
 }
 
-fn held_doc(books: &Books, store: &Hash, stored: &MirroredStore, now_ms: u64) -> HeldDoc {
+fn held_doc(accounting: &Accounting, store: &Hash, stored: &MirroredStore, now_ms: u64) -> HeldDoc {
     let leases = stored.leases.iter().map(|(owner, lease)| LeaseDoc {
         owner: owner.to_string(),
         priority: lease.priority,
-        raised_priority: Some(books.priority(store, lease))
+        raised_priority: Some(accounting.priority(store, lease))
             .filter(|it| !lease.ended && *it > lease.priority),
         left_ms: (!lease.ended).then(|| lease.until_ms.saturating_sub(now_ms)),
     });
     HeldDoc {
         store: store.to_string(),
         bytes: stored.bytes,
-        limit_bytes: books.limit_bytes(store),
+        limit_bytes: accounting.limit_bytes(store),
         leases: leases.collect(),
         leaving: stored.leaving.map(|leaving| leaving.reason.to_string()),
     }
@@ -361,7 +373,7 @@ fn held_doc(books: &Books, store: &Hash, stored: &MirroredStore, now_ms: u64) ->
 
 /// Starts using a mirror, and waits for it to accept or refuse the store.
 async fn start_using(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mirror: &Mirror,
     named: &str,
     (priority, selection): (u8, Option<Selection>),
@@ -398,11 +410,11 @@ async fn start_using(
     bug!(mirror_token_is_dropped => let saved = None);
     let token = token.or(saved);
     let mut selection = selection.unwrap_or(stores::default_selection(mirror, id).await?);
-    let is_recovering = recovery::rejoin(hosted, id, &address).await?;
+    let is_recovering = recovery::rejoin(handles, id, &address).await?;
     if allows_plaintext {
-        stores::allow_plaintext(hosted, &mut selection);
+        stores::allow_plaintext(handles, &mut selection);
     } else if !is_recovering {
-        stores::check_encrypted(hosted, &selection).await?;
+        stores::check_encrypted(handles, &selection).await?;
     }
     let query = move |machine: &Machine| {
         machine.sides().any(|side| side.using.mirror == id) || machine.sides().count() < MAX_MIRRORS
@@ -411,7 +423,7 @@ async fn start_using(
         let message = format!("the limit of {MAX_MIRRORS} mirrors in use has been reached");
         return Err(Failure::refused(message));
     }
-    match hosted.node.standing(id).await? {
+    match handles.node.standing(id).await? {
         Some(State::Active) => {
             let message = format!("{}: {}", id.short(), Refusal::Member);
             return Err(Failure::refused(message));
@@ -419,8 +431,8 @@ async fn start_using(
         Some(State::Removed) => {
             // A removed mirror stays removed until it is explicitly readmitted, which this command
             // does.
-            let admitted = hosted.node.write(vec![Change::Mirror { node: id }]).await;
-            admitted.map_err(|error| write_failure(hosted, error))?;
+            let admitted = handles.node.write(vec![Change::Mirror { node: id }]).await;
+            admitted.map_err(|error| write_failure(handles, error))?;
         }
         _ => {}
     }
@@ -431,7 +443,7 @@ async fn start_using(
 }
 
 /// Waits until a mirror has answered the request for the main store, and briefly for the others.
-async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<(), Failure> {
+async fn await_receipts(handles: &NodeHandles, mirror: &Mirror, id: NodeId) -> Result<(), Failure> {
     let is_answered = |side: &Side| side.until.is_some() || side.refusal.is_some();
     let answered = mirror.until(RESPONSE_TIMEOUT, move |machine| {
         let side = machine.sides().find(|side| side.using.mirror == id)?;
@@ -439,7 +451,7 @@ async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<
     });
     match answered.await? {
         Some((selection, None)) => {
-            let wanted = stores::selected(hosted, &selection).len();
+            let wanted = stores::selected(handles, &selection).len();
             let all = mirror.until(RESPONSE_TIMEOUT / 4, move |machine| {
                 let sides = machine.secondary_sides().map(|(_, side)| side);
                 let sides = sides.filter(|side| side.using.mirror == id && !side.using.leaving);
@@ -487,28 +499,28 @@ async fn sides(mirror: &Mirror, named: Option<NodeId>) -> Result<Vec<MirrorAnswe
 /// Annotates mirror statuses: a full mirror with the number of entries it is missing, and a removed
 /// mirror with a refusal.
 async fn annotate_problems(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mut answers: Vec<MirrorAnswer>,
 ) -> Result<Vec<MirrorAnswer>, Failure> {
     for answer in &mut answers {
-        if let (MirrorAnswer::Side(side), Some(mirror)) = (&mut *answer, &hosted.mirror) {
-            stores::annotate(hosted, mirror, side).await?;
+        if let (MirrorAnswer::Side(side), Some(mirror)) = (&mut *answer, &handles.mirror) {
+            stores::annotate(handles, mirror, side).await?;
         }
         if let MirrorAnswer::Side(side) = answer
             && let Ok(mirror) = full_id(&side.mirror)
-            && hosted.node.standing(mirror).await? == Some(State::Removed)
+            && handles.node.standing(mirror).await? == Some(State::Removed)
         {
             let removed = "it was removed from the store and receives no new entries; `quorate mirror use` readmits it";
             side.refusal = Some(removed.to_owned());
         }
     }
-    let (peers, _) = hosted.node.peers().await?;
+    let (peers, _) = handles.node.peers().await?;
     let full = peers.iter().filter(|peer| peer.full);
     let full: Vec<String> = full.map(|peer| peer.node.to_string()).collect();
     if full.is_empty() {
         return Ok(answers);
     }
-    let entries = hosted.node.quick_status().await?.node.held;
+    let entries = handles.node.quick_status().await?.node.held;
     for answer in &mut answers {
         if let MirrorAnswer::Side(side) = answer
             && full.contains(&side.mirror)
@@ -606,16 +618,16 @@ async fn audit(mirror: &Mirror, named: Option<String>) -> Result<Vec<MirrorAnswe
 /// Deletes this node's own store from its mirrors, or evicts another owner's store from this
 /// mirror.
 async fn delete(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mirror: &Mirror,
     store: &str,
     named: Option<String>,
 ) -> Result<MirrorAnswer, Failure> {
-    let own = hosted.node.status().await?.founding;
+    let own = handles.node.status().await?.founding;
     let own = own.map(|founding| founding.store().to_string());
     let wanted = store.to_ascii_lowercase();
     let held = |machine: &Machine| {
-        let stores = machine.books().into_iter().flat_map(|books| books.stores());
+        let stores = machine.accounting().into_iter().flat_map(|accounting| accounting.stores());
         stores.map(|(store, _)| *store).collect::<Vec<Hash>>()
     };
     let held = mirror.look(held).await?;
@@ -651,8 +663,8 @@ async fn delete(
         return Err(Failure::not_found(message));
     };
     check_prefix_length(&wanted, &found)?;
-    let returns = with_accounting(mirror, move |machine, books| {
-        let owners = books.get(&found).into_iter().flat_map(MirroredStore::owners);
+    let returns = with_accounting(mirror, move |machine, accounting| {
+        let owners = accounting.get(&found).into_iter().flat_map(MirroredStore::owners);
         let by = |owner: NodeId| {
             Some(match machine.lets_in(&owner)? {
                 Entitled::Member => "member",
@@ -673,12 +685,15 @@ async fn delete(
 }
 
 async fn low_watermark(mirror: &Mirror, low_bytes: Option<u64>) -> Result<u64, Failure> {
-    with_accounting(mirror, move |_, books| low_bytes.unwrap_or(books.terms().low_bytes())).await
+    with_accounting(mirror, move |_, accounting| {
+        low_bytes.unwrap_or(accounting.terms().low_bytes())
+    })
+    .await
 }
 
 async fn plan(mirror: &Mirror, low_bytes: Option<u64>) -> Result<Vec<MirrorAnswer>, Failure> {
     let low_bytes = low_watermark(mirror, low_bytes).await?;
-    let plan = with_accounting(mirror, move |_, books| books.plan(low_bytes)).await?;
+    let plan = with_accounting(mirror, move |_, accounting| accounting.plan(low_bytes)).await?;
     let doc = |going: quorate_core::mirror::collection::Going| GoingDoc {
         store: going.store.to_string(),
         owner: going.owner.map(|owner| owner.to_string()),

@@ -15,7 +15,7 @@ use quorate_runtime_tokio::node::read::{Keys, Value};
 
 use super::ids::{SURE_DIGITS, full_id};
 use super::protocol::Failure;
-use super::protocol::cluster::SeatDoc;
+use super::protocol::cluster::MemberRoleDoc;
 
 pub(super) const NAMES: &str = ".quorate/names/";
 /// Maximum length of an alias, in bytes.
@@ -101,7 +101,7 @@ pub async fn members(node: &Node) -> Result<Vec<Member>, Failure> {
             name: names.get(&id).cloned(),
             id,
             address,
-            votes: SeatDoc::from(member.seat) != SeatDoc::Learner,
+            votes: MemberRoleDoc::from(member.seat) != MemberRoleDoc::Learner,
             is_leader: cluster.leader == Some(member.node),
         }
     });

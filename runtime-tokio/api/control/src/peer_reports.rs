@@ -8,7 +8,7 @@ use quorate_core::node::Contact;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::time::timeout;
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::lines;
 use crate::protocol::CheckDoc;
 use crate::protocol::health::ResourcesDoc;
@@ -29,9 +29,13 @@ pub(crate) struct Report {
 }
 
 /// Returns `None` if the member does not answer `within` that time, which other checks report.
-pub(crate) async fn ask(hosted: &Hosted, member: &Contact, within: Duration) -> Option<Report> {
+pub(crate) async fn ask(
+    handles: &NodeHandles,
+    member: &Contact,
+    within: Duration,
+) -> Option<Report> {
     // The simulated operator judges each node by its own checks.
-    let streams = hosted.joining.as_ref().filter(|_| !cfg!(madsim))?.streams();
+    let streams = handles.joining.as_ref().filter(|_| !cfg!(madsim))?.streams();
     let ask = async {
         let stream = streams.open(&format!("{}/{ROOM}", member.address), member.node).await?;
         let mut answer = BufReader::new(stream.take(MAX_ANSWER_BYTES));
@@ -45,13 +49,13 @@ pub(crate) async fn ask(hosted: &Hosted, member: &Contact, within: Duration) -> 
 }
 
 /// Returns the stranded members according to the leader, if that is another node.
-pub(crate) async fn ask_leader(hosted: &Hosted) -> Option<StrandedMembers> {
-    let cluster = hosted.node.cluster();
-    let leader = cluster.status().await.ok()?.leader.filter(|it| *it != hosted.node.id())?;
+pub(crate) async fn ask_leader(handles: &NodeHandles) -> Option<StrandedMembers> {
+    let cluster = handles.node.cluster();
+    let leader = cluster.status().await.ok()?.leader.filter(|it| *it != handles.node.id())?;
     let round_trip =
         Duration::from_micros(cluster.condition().await.ok()?.round_trip_us.unwrap_or(0));
-    let contacts = hosted.node.contacts().await.ok()?;
+    let contacts = handles.node.contacts().await.ok()?;
     let contact = contacts.iter().find(|it| it.node == leader)?;
     let within = LEADER_PATIENCE + 3 * round_trip.min(LEADER_PATIENCE);
-    Some(ask(hosted, contact, within).await?.stranded)
+    Some(ask(handles, contact, within).await?.stranded)
 }

@@ -41,33 +41,33 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use app::{AppAnswer, AppAsk};
+use app::{AppAnswer, AppRequest};
 use audit::{AuditQuery, AuditRecord};
-use backup::{BackupAnswer, BackupAsk};
+use backup::{BackupAnswer, BackupRequest};
 pub use batch::BatchChange;
 pub use blob::{Blob, unhex};
-use cluster::{Answer, Ask};
-use event::{EventAnswer, EventAsk};
+use cluster::{Answer, ClusterRequest};
+use event::{EventAnswer, EventRequest};
 pub use failure::{Code, Failure, OUTDATED};
 pub use health::CheckDoc;
 pub use item::{ItemDoc, UpdateDoc, ValueDoc, VersionDoc};
-use joining::{JoinTokenAnswer, JoinTokenAsk};
-use key::{KeyAnswer, KeyAsk};
-use mirror::{MirrorAnswer, MirrorAsk};
+use joining::{JoinTokenAnswer, JoinTokenRequest};
+use key::{KeyAnswer, KeyRequest};
+use mirror::{MirrorAnswer, MirrorRequest};
 use proof::{ProofDoc, RootDoc};
 use properties::{Confirmation, Effect, Properties, change, read, store_write};
-use rollout::{RolloutAnswer, RolloutAsk};
+use rollout::{RolloutAnswer, RolloutRequest};
 use scrub::ScrubReportDoc;
-use service::{ServiceAnswer, ServiceAsk};
-use snapshot::{SnapshotAnswer, SnapshotAsk};
+use service::{ServiceAnswer, ServiceRequest};
+use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use status::{
     CarriedDoc, ClassDoc, DeduplicationDoc, ForkDoc, HitsDoc, LongValuesDoc, MemberDoc, OrphansDoc,
     PeerDoc, ReplacedDoc, StatusDoc, StoreStatusDoc, TracesDoc,
 };
-use store::{StoreAnswer, StoreAsk};
+use store::{StoreAnswer, StoreRequest};
 use tagged::tagged;
-use token::{TokenAnswer, TokenAsk};
-use zone::{ZoneAnswer, ZoneAsk};
+use token::{TokenAnswer, TokenRequest};
+use zone::{ZoneAnswer, ZoneRequest};
 
 /// Maximum length of a line in either direction, in bytes. Larger than the longest encoding of the
 /// largest value.
@@ -188,16 +188,16 @@ tagged! { "request"
             limit_ms: u64,
         },
         Store {
-            ask: StoreAsk,
+            ask: StoreRequest,
         },
         Snapshot {
-            ask: SnapshotAsk,
+            ask: SnapshotRequest,
         },
         Token {
-            ask: TokenAsk,
+            ask: TokenRequest,
         },
         Names {
-            ask: NameAsk,
+            ask: NameRequest,
         },
         /// A no-op that checks whether the node is responding.
         Ping,
@@ -220,46 +220,46 @@ tagged! { "request"
         /// running node.
         Cluster {
             timeout_ms: u64,
-            ask: Box<Ask>,
+            ask: Box<ClusterRequest>,
         },
         /// A rollout request. Requires a running node.
         Rollout {
-            ask: RolloutAsk,
+            ask: RolloutRequest,
         },
         /// A mirror request. Requires a running node.
         Mirror {
-            ask: MirrorAsk,
+            ask: MirrorRequest,
         },
         /// An application request. `timeout_ms` limits each cluster operation that it performs.
         /// Requires a running node.
         App {
             timeout_ms: u64,
-            ask: Box<AppAsk>,
+            ask: Box<AppRequest>,
         },
         /// A service discovery request. `timeout_ms` limits its cluster operations. Requires a
         /// running node.
         Service {
             timeout_ms: u64,
-            ask: ServiceAsk,
+            ask: ServiceRequest,
         },
         /// A pub/sub request. Requires a running node.
         Event {
-            ask: EventAsk,
+            ask: EventRequest,
         },
         /// A zone request. Requires a running node.
         Zone {
-            ask: ZoneAsk,
+            ask: ZoneRequest,
         },
         /// A backup request. Requires a running node.
         Backup {
-            ask: BackupAsk,
+            ask: BackupRequest,
         },
         JoinToken {
-            ask: JoinTokenAsk,
+            ask: JoinTokenRequest,
         },
         /// A request about nodes' keys.
         Key {
-            ask: KeyAsk,
+            ask: KeyRequest,
         },
         /// Reads the audit log.
         Audit {
@@ -287,7 +287,7 @@ tagged! { "request"
         },
         /// Passes a request on to the `quorate dev` that runs the node.
         Dev {
-            ask: dev::DevAsk,
+            ask: dev::DevRequest,
         },
     }
 }
@@ -380,20 +380,20 @@ impl Request {
 tagged! { "names"
     /// A request about the aliases of nodes and maintainers.
     #[serde(deny_unknown_fields)]
-    pub enum NameAsk {
+    pub enum NameRequest {
         List,
         Give { who: String, name: String },
         Take { who: String },
     }
 }
 
-impl NameAsk {
+impl NameRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn properties(&self) -> Properties<'_> {
         match self {
-            NameAsk::List => read(),
-            NameAsk::Give { who, name } => store_write().audited("name", &format!("{who} {name}")),
-            NameAsk::Take { who } => store_write().audited("take name", who),
+            Self::List => read(),
+            Self::Give { who, name } => store_write().audited("name", &format!("{who} {name}")),
+            Self::Take { who } => store_write().audited("take name", who),
         }
     }
 }

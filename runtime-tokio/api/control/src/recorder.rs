@@ -6,14 +6,14 @@ use bytes::Bytes;
 use quorate_runtime_tokio::node::recorder::PANIC_FILE;
 use quorate_units::format_size;
 
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::protocol::{CheckDoc, Failure, Reply};
 
 /// Size of the pieces in which a capsule is sent, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-pub(super) async fn capture(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
-    let capsule = hosted.node.capture().await?.ok_or_else(|| {
+pub(super) async fn capture(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
+    let capsule = handles.node.capture().await?.ok_or_else(|| {
         let message = "the flight recorder is off: restart the node with `--flight-recorder 64MB`, \
                        or set `flight_recorder` in quorate.toml";
         Failure::refused(message)
@@ -26,20 +26,20 @@ pub(super) async fn capture(hosted: &Hosted, replies: &Replies) -> Result<(), Fa
 }
 
 /// Returns the capsule that the flight recorder saved at a failed assertion, if there is one.
-pub fn panic_capsule(hosted: &Hosted) -> Option<PathBuf> {
-    Some(hosted.data.join(PANIC_FILE)).filter(|file| file.exists())
+pub fn panic_capsule(handles: &NodeHandles) -> Option<PathBuf> {
+    Some(handles.data.join(PANIC_FILE)).filter(|file| file.exists())
 }
 
 /// Reports that the recorder is on, and the capsule of an earlier panic.
-pub(super) fn examine(hosted: &Hosted) -> impl Iterator<Item = CheckDoc> {
-    let recording = hosted.node.recorder_limit().map(|limit| {
+pub(super) fn examine(handles: &NodeHandles) -> impl Iterator<Item = CheckDoc> {
+    let recording = handles.node.recorder_limit().map(|limit| {
         let finding = format!(
             "recording up to {} of recent inputs: `quorate debug capture` saves them",
             format_size(limit)
         );
         CheckDoc::pass("recorder", finding)
     });
-    let panic = panic_capsule(hosted).map(|file| {
+    let panic = panic_capsule(handles).map(|file| {
         let finding = format!(
             "this node once stopped at a failed assertion: inspect it with `quorate sim replay {}`, \
              then delete that file",

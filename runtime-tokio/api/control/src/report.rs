@@ -17,7 +17,7 @@ use quorate_runtime_tokio::node::prune::Replaced;
 use quorate_runtime_tokio::node::status::{Member, Status};
 
 use super::backup_state::Backups;
-use super::handles::Hosted;
+use super::handles::NodeHandles;
 use super::joining_state::Joining;
 use super::protocol::{
     CarriedDoc, ClassDoc, DeduplicationDoc, ForkDoc, HitsDoc, LongValuesDoc, MemberDoc, OrphansDoc,
@@ -35,23 +35,23 @@ pub(super) const REMOVED: Disconnect = Disconnect::RefusedBy(Reason::Removed);
 /// request.
 pub const UNKEPT: &str = "tells of entries and does not send them";
 
-pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
-    let no_quorum = no_quorum(hosted, &status).filter(|_| hosted.running);
-    let corrupted = if hosted.node.is_repaired(&status) { 0 } else { status.corrupted };
-    let (node, host, me) = (status.node, status.host, hosted.node.id());
+pub fn status(handles: &NodeHandles, status: Status) -> StatusDoc {
+    let no_quorum = no_quorum(handles, &status).filter(|_| handles.running);
+    let corrupted = if handles.node.is_repaired(&status) { 0 } else { status.corrupted };
+    let (node, host, me) = (status.node, status.host, handles.node.id());
     let traffic = host.peers.values().chain([&host.other_peers]);
     let (bytes_in, bytes_out) =
         traffic.fold((0, 0), |(i, o), traffic| (i + traffic.bytes_in, o + traffic.bytes_out));
     let membership = status.members.iter().find(|member| member.node == me);
-    let backup = hosted.backups.as_ref().map(Backups::status);
+    let backup = handles.backups.as_ref().map(Backups::status);
     StatusDoc {
         node: me.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
-        data: hosted.data.display().to_string(),
-        running: hosted.running,
+        data: handles.data.display().to_string(),
+        running: handles.running,
         health: None,
-        listens: hosted.first.as_ref().unwrap_or(&hosted.node).listens().map(Into::into),
-        address: hosted.node.address().map(Into::into),
+        listens: handles.first.as_ref().unwrap_or(&handles.node).listens().map(Into::into),
+        address: handles.node.address().map(Into::into),
         store: status.founding.map(|founding| founding.store().to_string()),
         founder: status.founding.map(|founding| founding.founder.to_string()),
         sealing: node.sealing.map(Into::into),
@@ -60,25 +60,25 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         write_refusal: None,
         stores: Vec::new(),
         backup: backup.filter(|status| *status != Default::default()),
-        scrub: hosted.scrubber.as_ref().map(Scrubber::status),
+        scrub: handles.scrubber.as_ref().map(Scrubber::status),
         restoring: false,
         split: None,
         no_quorum,
-        joining: hosted.joining.as_ref().and_then(Joining::progress),
-        flight_recorder_bytes: hosted.node.recorder_limit(),
-        panic_capsule: panic_capsule(hosted).map(|file| file.display().to_string()),
+        joining: handles.joining.as_ref().and_then(Joining::progress),
+        flight_recorder_bytes: handles.node.recorder_limit(),
+        panic_capsule: panic_capsule(handles).map(|file| file.display().to_string()),
         traces: super::traces::status(),
         suspect: status.suspect && !node.writable,
         awaits: node.awaits.iter().map(ToString::to_string).collect(),
         digest: status.digest.map(|digest| digest.to_string()),
         passed_over_ms: node.passed_over.map(|at| at.0),
         entries: node.held,
-        replaced: status.replaced.map(|of| replaced(&hosted.node, of)),
+        replaced: status.replaced.map(|of| replaced(&handles.node, of)),
         slots: status.slots as u64,
-        long_values: long_values(&hosted.node),
+        long_values: long_values(&handles.node),
         key: None,
-        proof_tree: super::proof::status(hosted),
-        mounts: super::mounts::list(&hosted.data),
+        proof_tree: super::proof::status(handles),
+        mounts: super::mounts::list(&handles.data),
         members: status.members.iter().map(member).collect(),
         links: host.links.len() as u64,
         large: node.large,
@@ -120,8 +120,8 @@ pub(super) fn deduplication(counters: &Counters) -> DeduplicationDoc {
     }
 }
 
-fn no_quorum(hosted: &Hosted, status: &Status) -> Option<String> {
-    if let Some(external) = hosted.node.cluster().external() {
+fn no_quorum(handles: &NodeHandles, status: &Status) -> Option<String> {
+    if let Some(external) = handles.node.cluster().external() {
         return crate::cluster::external::describe(external).outage();
     }
     let (voters, reached) = status.voters;
@@ -235,10 +235,10 @@ fn offences(connection: &ConnectionMetrics, unkept: u64) -> BTreeMap<String, u64
 /// Returns the cluster's members, of which those that the mesh finds silent are unreachable too. A follower
 /// expects no messages from another one, so the cluster would notice that only when the connection closes.
 pub(crate) async fn cluster_members(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mut cluster: quorate_core::cluster::Status,
 ) -> Vec<quorate_core::cluster::MemberStatus> {
-    let peers = hosted.node.peers().await.map_or_default(|(peers, _)| peers);
+    let peers = handles.node.peers().await.map_or_default(|(peers, _)| peers);
     for member in &mut cluster.members {
         let is_silent = |peer: &PeerStatus| {
             peer.node == member.node && peer.health == Some(detector::Status::Suspect)
@@ -306,7 +306,7 @@ fn carried(connection: &ConnectionMetrics) -> CarriedDoc {
 
 /// Returns the node's blob statistics, or `None` if it has no blobs.
 pub(super) fn long_values(node: &Node) -> Option<LongValuesDoc> {
-    let blob_store = node.shelf()?;
+    let blob_store = node.blob_store()?;
     let ((here, bytes), elsewhere) = (blob_store.total(), blob_store.lacking());
     let (here, nowhere) = (here as u64, blob_store.in_vain());
     (here + elsewhere > 0).then_some(LongValuesDoc { here, bytes, elsewhere, nowhere })

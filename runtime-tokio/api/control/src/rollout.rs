@@ -19,11 +19,11 @@ use quorate_runtime_tokio::rollout::store;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::failures::write_failure;
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::nodes::resolve;
 use super::protocol::rollout::{
     ConflictDoc, FallbackDoc, HappenedDoc, MaintainerDoc, OutcomeDoc, ProposalDoc, ReportDoc,
-    RolloutAnswer, RolloutAsk, RolloutDoc, VoteDoc, WaveDoc,
+    RolloutAnswer, RolloutDoc, RolloutRequest, VoteDoc, WaveDoc,
 };
 use super::protocol::{Failure, Reply};
 
@@ -32,42 +32,45 @@ const MAX_PAST: usize = 8;
 
 /// Executes a rollout request and sends its replies.
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: RolloutAsk,
+    handles: &NodeHandles,
+    request: RolloutRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let Some(rollout) = &hosted.rollout else { return Err(rollouts_disabled()) };
+    let Some(rollout) = &handles.rollout else { return Err(rollouts_disabled()) };
     let respond = |answer| send(replies, Reply::Rollout(answer));
     match request {
-        RolloutAsk::Status { version: None } => {
-            respond(status_answer(standing(hosted, rollout, None).await?)).await
+        RolloutRequest::Status { version: None } => {
+            respond(status_answer(standing(handles, rollout, None).await?)).await
         }
-        RolloutAsk::Status { version: Some(text) } => {
+        RolloutRequest::Status { version: Some(text) } => {
             let version = parse_version(&text)?;
-            respond(status_answer(standing(hosted, rollout, Some(version.clone())).await?)).await?;
+            respond(status_answer(standing(handles, rollout, Some(version.clone())).await?))
+                .await?;
             for report in reports(rollout, version).await? {
                 respond(RolloutAnswer::Report(report)).await?;
             }
             Ok(())
         }
-        RolloutAsk::Watch => watch(hosted, rollout, replies).await,
-        RolloutAsk::Certificate { version } => respond(certificate(rollout, version).await?).await,
-        RolloutAsk::Maintainers => respond(maintainers(rollout).await?).await,
-        RolloutAsk::Adopt { succession } => {
-            adopt(hosted, rollout, *succession).await?;
+        RolloutRequest::Watch => watch(handles, rollout, replies).await,
+        RolloutRequest::Certificate { version } => {
+            respond(certificate(rollout, version).await?).await
+        }
+        RolloutRequest::Maintainers => respond(maintainers(rollout).await?).await,
+        RolloutRequest::Adopt { succession } => {
+            adopt(handles, rollout, *succession).await?;
             respond(maintainers(rollout).await?).await
         }
-        RolloutAsk::Hold => {
+        RolloutRequest::Hold => {
             rollout.command(Command::Hold).await?;
             respond(RolloutAnswer::Held { held: is_paused(rollout).await? }).await
         }
-        RolloutAsk::Resume => {
+        RolloutRequest::Resume => {
             rollout.command(Command::Resume).await?;
             respond(RolloutAnswer::Held { held: is_paused(rollout).await? }).await
         }
-        RolloutAsk::Retry { version } => respond(retry(rollout, version).await?).await,
-        RolloutAsk::Away { node, away } => {
-            let node = resolve_listed(hosted, rollout, &node).await?;
+        RolloutRequest::Retry { version } => respond(retry(rollout, version).await?).await,
+        RolloutRequest::Away { node, away } => {
+            let node = resolve_listed(handles, rollout, &node).await?;
             rollout.command(Command::Away { node, away }).await?;
             // The change is durable once this query returns.
             let away = rollout.look(move |machine| machine.kept().away().contains(&node)).await;
@@ -142,7 +145,11 @@ async fn retry(rollout: &Rollout, version: Option<String>) -> Result<RolloutAnsw
 }
 
 /// Adopts the next set of maintainers, and publishes the succession in the store for other nodes.
-async fn adopt(hosted: &Hosted, rollout: &Rollout, succession: Succession) -> Result<(), Failure> {
+async fn adopt(
+    handles: &NodeHandles,
+    rollout: &Rollout,
+    succession: Succession,
+) -> Result<(), Failure> {
     let current = || rollout.look(|machine| machine.kept().maintainers().clone());
     let before = current().await?;
     rollout.command(Command::Succeed(succession.clone())).await?;
@@ -153,8 +160,8 @@ async fn adopt(hosted: &Hosted, rollout: &Rollout, succession: Succession) -> Re
     }
     if rollout.settings().store {
         let network = &rollout.settings().network;
-        let put = store::put_succession(&hosted.node, network, &succession).await;
-        put.map_err(|error| write_failure(hosted, error))?;
+        let put = store::put_succession(&handles.node, network, &succession).await;
+        put.map_err(|error| write_failure(handles, error))?;
     }
     Ok(())
 }
@@ -168,14 +175,18 @@ pub fn parse_version(text: &str) -> Result<Version, Failure> {
 }
 
 /// Resolves `text` to a node, other than this one, that is listed in the rollout settings.
-async fn resolve_listed(hosted: &Hosted, rollout: &Rollout, text: &str) -> Result<NodeId, Failure> {
+async fn resolve_listed(
+    handles: &NodeHandles,
+    rollout: &Rollout,
+    text: &str,
+) -> Result<NodeId, Failure> {
     let nodes = &rollout.settings().nodes;
     let mut found = nodes.keys().filter(|node| node.to_string().starts_with(text));
     let node = match (found.next(), found.next()) {
         (Some(one), None) => *one,
-        _ => resolve(&hosted.node, text).await?,
+        _ => resolve(&handles.node, text).await?,
     };
-    if node == hosted.node.id() {
+    if node == handles.node.id() {
         return Err(Failure::usage("that is this node, which cannot be marked as away"));
     }
     if !nodes.contains_key(&node) {
@@ -186,9 +197,9 @@ async fn resolve_listed(hosted: &Hosted, rollout: &Rollout, text: &str) -> Resul
     Ok(node)
 }
 
-async fn watch(hosted: &Hosted, rollout: &Rollout, replies: &Replies) -> Result<(), Failure> {
+async fn watch(handles: &NodeHandles, rollout: &Rollout, replies: &Replies) -> Result<(), Failure> {
     let mut happenings = rollout.follow();
-    let now = standing(hosted, rollout, None).await?;
+    let now = standing(handles, rollout, None).await?;
     send(replies, Reply::Rollout(status_answer(now))).await?;
     loop {
         let happened = match happenings.recv().await {
@@ -271,11 +282,11 @@ fn report(signed: &SignedReport) -> ReportDoc {
 }
 
 pub(super) async fn standing(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     rollout: &Rollout,
     version: Option<Version>,
 ) -> Result<RolloutDoc, Failure> {
-    let (node, wanted) = (hosted.node.id(), version.clone());
+    let (node, wanted) = (handles.node.id(), version.clone());
     let (settings, outputs) = (rollout.settings().clone(), rollout.clone());
     let query = move |machine: &Quorum| {
         let now = now_s();

@@ -21,7 +21,7 @@ use tracing::{Instrument, Span, debug, info_span, warn};
 use super::audit::Initiator;
 use super::cluster::answer;
 use super::execute::execute;
-use super::handles::{Hosted, REPLY_QUEUE};
+use super::handles::{NodeHandles, REPLY_QUEUE};
 use super::pipeline::Pipeline;
 use super::protocol::{Failure, Reply, Request};
 use super::{blob_stream, lines, socket, traces};
@@ -44,7 +44,7 @@ const MAX_PERSON_CHARS: usize = 64;
 pub struct Server {
     data: PathBuf,
     /// The node, once it has started.
-    hosted: Arc<watch::Sender<Option<Arc<Hosted>>>>,
+    handles: Arc<watch::Sender<Option<Arc<NodeHandles>>>>,
     progress: Progress,
     stop: CancellationToken,
     /// The reason why the node stopped, if it stopped because of an error. Set before `stop` is
@@ -62,7 +62,7 @@ impl Server {
         let listener = socket::listen(data)?;
         let server = Server {
             data: data.to_owned(),
-            hosted: Arc::new(watch::Sender::new(None)),
+            handles: Arc::new(watch::Sender::new(None)),
             progress,
             stop: CancellationToken::new(),
             why: Arc::default(),
@@ -74,8 +74,8 @@ impl Server {
     }
 
     /// Marks the node as started, so that waiting and future clients are served.
-    pub fn serve(&self, hosted: Hosted) {
-        self.hosted.send_replace(Some(Arc::new(hosted)));
+    pub fn serve(&self, handles: NodeHandles) {
+        self.handles.send_replace(Some(Arc::new(handles)));
     }
 
     /// Removes the socket and aborts the commands in progress, sending them `why`.
@@ -126,8 +126,8 @@ impl Server {
     /// Serves one connection until it closes or the node stops.
     async fn serve_one(self, mut stream: UnixStream) {
         let serve = async {
-            let hosted = self.started(&mut stream).await?;
-            serve(&mut stream, hosted).await
+            let handles = self.started(&mut stream).await?;
+            serve(&mut stream, handles).await
         };
         match self.stop.run_until_cancelled(serve).await {
             Some(Err(error)) => debug!(%error, "a control connection failed"),
@@ -144,11 +144,11 @@ impl Server {
     }
 
     /// Waits for the node to start, sending progress reports to `stream` in the meantime.
-    async fn started(&self, stream: &mut UnixStream) -> io::Result<Arc<Hosted>> {
-        let mut started = self.hosted.subscribe();
+    async fn started(&self, stream: &mut UnixStream) -> io::Result<Arc<NodeHandles>> {
+        let mut started = self.handles.subscribe();
         loop {
-            if let Some(hosted) = &*started.borrow_and_update() {
-                return Ok(Arc::clone(hosted));
+            if let Some(handles) = &*started.borrow_and_update() {
+                return Ok(Arc::clone(handles));
             }
             lines::write(stream, &Reply::Starting { percent: self.progress.percent() }).await?;
             let _ = timeout(PROGRESS_INTERVAL, started.changed()).await;
@@ -157,16 +157,16 @@ impl Server {
 }
 
 /// Serves one connection, within the command's trace if it has one.
-async fn serve(stream: &mut UnixStream, hosted: Arc<Hosted>) -> io::Result<()> {
+async fn serve(stream: &mut UnixStream, handles: Arc<NodeHandles>) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let mut reader = BufReader::new(reader);
     let person = accept_person(&mut reader, &mut writer).await?;
     let serve = async {
         match traces::accept_preamble(&mut reader, &mut writer).await? {
             Some(span) => {
-                Box::pin(span.context().scope(serve_requests(reader, writer, hosted))).await
+                Box::pin(span.context().scope(serve_requests(reader, writer, handles))).await
             }
-            None => serve_requests(reader, writer, hosted).await,
+            None => serve_requests(reader, writer, handles).await,
         }
     };
     match person {
@@ -196,7 +196,7 @@ async fn accept_person(
 async fn serve_requests(
     mut reader: impl AsyncBufRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,
-    hosted: Arc<Hosted>,
+    handles: Arc<NodeHandles>,
 ) -> io::Result<()> {
     let mut line = Vec::new();
     let (mut pipeline, mut lines) = (Pipeline::new(), Vec::new());
@@ -206,7 +206,7 @@ async fn serve_requests(
             && let Some(request) = alone.take()
         {
             if let Request::PutLong { key } = request {
-                let put = blob_stream::receive_blob(&hosted, key, &mut reader).await?;
+                let put = blob_stream::receive_blob(&handles, key, &mut reader).await?;
                 let reply = put.map_or_else(Reply::Failure, Reply::Written);
                 add(&mut lines, &reply);
                 writer.write_all(&std::mem::take(&mut lines)).await?;
@@ -217,7 +217,7 @@ async fn serve_requests(
                 continue;
             }
             let request = lines::with_page(request, &mut reader).await?;
-            if !serve_request(request, &hosted, &mut reader, &mut writer).await? {
+            if !serve_request(request, &handles, &mut reader, &mut writer).await? {
                 return Ok(());
             }
             continue;
@@ -228,7 +228,7 @@ async fn serve_requests(
             () = pipeline.answers(|reply| add(&mut lines, &reply)), if !pipeline.is_empty() => {
                 // If the node has stopped, wait to be cancelled: `serve_one` then sends the actual
                 // cause instead.
-                if hosted.node.has_stopped() {
+                if handles.node.has_stopped() {
                     pending::<()>().await;
                 }
                 writer.write_all(&lines).await?;
@@ -238,8 +238,8 @@ async fn serve_requests(
             request = lines::read_on::<Request>(&mut reader, &mut line), if more => {
                 match request {
                     Ok(Some(Request::Cluster { timeout_ms, ask })) if !ask.streams() => {
-                        let hosted = Arc::clone(&hosted);
-                        pipeline.push(async move { answer(&hosted, timeout_ms, *ask).await });
+                        let handles = Arc::clone(&handles);
+                        pipeline.push(async move { answer(&handles, timeout_ms, *ask).await });
                     }
                     Ok(Some(request)) => alone = Some(request),
                     // The client has disconnected.
@@ -268,12 +268,12 @@ fn add(lines: &mut Vec<u8>, reply: &Reply) {
 /// Executes one request and writes its replies. Returns `false` if the client has disconnected.
 async fn serve_request(
     request: Request,
-    hosted: &Arc<Hosted>,
+    handles: &Arc<NodeHandles>,
     reader: &mut (impl AsyncBufRead + Unpin),
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<bool> {
     let (reply_tx, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let mut work = execute(Arc::clone(hosted), request, reply_tx);
+    let mut work = execute(Arc::clone(handles), request, reply_tx);
     let (mut working, mut listening) = (true, true);
     loop {
         tokio::select! {
@@ -283,7 +283,7 @@ async fn serve_request(
                 // Batch all queued replies, so that a reply and its `End` take one write.
                 let (mut together, mut next) = (Vec::new(), Some(reply));
                 while let Some(reply) = next {
-                    if matches!(reply, Reply::Failure(_)) && hosted.node.has_stopped() {
+                    if matches!(reply, Reply::Failure(_)) && handles.node.has_stopped() {
                         writer.write_all(&together).await?;
                         // The node has stopped, so wait to be cancelled: `serve_one` then sends the
                         // actual cause instead.

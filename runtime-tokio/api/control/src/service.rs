@@ -11,8 +11,8 @@ use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Item, Read};
 use tokio::time::timeout;
 
-use super::handles::{Hosted, Replies, send};
-use super::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk, ServiceChange};
+use super::handles::{NodeHandles, Replies, send};
+use super::protocol::service::{InstanceDoc, ServiceAnswer, ServiceChange, ServiceRequest};
 use super::protocol::{Failure, Reply};
 use super::refusals::failure;
 
@@ -23,24 +23,24 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 type SentInstances = BTreeMap<Name, BTreeMap<String, Instance>>;
 
 pub(super) async fn answer(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     timeout_ms: u64,
-    request: ServiceAsk,
+    request: ServiceRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let services = services(hosted)?;
-    let cluster = hosted.node.cluster().with_timeout(Duration::from_millis(timeout_ms));
-    let handler = ServiceHandler { hosted, services, cluster, replies };
+    let services = services(handles)?;
+    let cluster = handles.node.cluster().with_timeout(Duration::from_millis(timeout_ms));
+    let handler = ServiceHandler { handles, services, cluster, replies };
     match request {
-        ServiceAsk::List => handler.list().await,
-        ServiceAsk::Find { wanted } => handler.find(&wanted).await,
-        ServiceAsk::Watch { wanted } => handler.watch(&wanted).await,
-        ServiceAsk::Register { service, id, registration } => {
-            let id = id.unwrap_or_else(|| id_of(hosted, &registration));
+        ServiceRequest::List => handler.list().await,
+        ServiceRequest::Find { wanted } => handler.find(&wanted).await,
+        ServiceRequest::Watch { wanted } => handler.watch(&wanted).await,
+        ServiceRequest::Register { service, id, registration } => {
+            let id = id.unwrap_or_else(|| id_of(handles, &registration));
             handler.register(&service, &id, *registration).await?;
             handler.done(&service, id.as_str(), "registered").await
         }
-        ServiceAsk::Deregister { service, id } => {
+        ServiceRequest::Deregister { service, id } => {
             handler.deregister(&service, &id).await?;
             handler.done(&service, &id, "deregistered").await
         }
@@ -49,15 +49,15 @@ pub(super) async fn answer(
 
 /// Returns the node's service catalogue, waiting briefly for it to load. Fails if the node is not
 /// in a cluster or the catalogue is not loaded in time.
-pub async fn known(hosted: &Hosted) -> Result<Known, Failure> {
-    let mut catalog = services(hosted)?.known();
+pub async fn known(handles: &NodeHandles) -> Result<Known, Failure> {
+    let mut catalog = services(handles)?.known();
     if catalog.borrow().is_some() {
         return Ok(catalog);
     }
-    let status = hosted.node.cluster().status().await;
-    let failed = |error: &ClusterError| failure(hosted.node.id(), "", None, error);
+    let status = handles.node.cluster().status().await;
+    let failed = |error: &ClusterError| failure(handles.node.id(), "", None, error);
     let status = status.map_err(|error| failed(&error))?;
-    if status.cluster.is_none() && !hosted.node.cluster().is_external() {
+    if status.cluster.is_none() && !handles.node.cluster().is_external() {
         return Err(failed(&Error::NoCluster.into()));
     }
     let is_known =
@@ -69,8 +69,8 @@ pub async fn known(hosted: &Hosted) -> Result<Known, Failure> {
     Err(Failure::unreachable(message))
 }
 
-fn services(hosted: &Hosted) -> Result<&Services, Failure> {
-    hosted.services.as_ref().ok_or_else(|| {
+fn services(handles: &NodeHandles) -> Result<&Services, Failure> {
+    handles.services.as_ref().ok_or_else(|| {
         let message =
             "service discovery requires a running node and is available only in the main store";
         Failure::unreachable(message)
@@ -78,7 +78,7 @@ fn services(hosted: &Hosted) -> Result<&Services, Failure> {
 }
 
 struct ServiceHandler<'a> {
-    hosted: &'a Hosted,
+    handles: &'a NodeHandles,
     services: &'a Services,
     cluster: Cluster,
     replies: &'a Replies,
@@ -100,7 +100,7 @@ impl ServiceHandler<'_> {
     }
 
     fn failed(&self, service: &Name, error: &ClusterError) -> Failure {
-        failure(self.hosted.node.id(), service.as_str(), None, error)
+        failure(self.handles.node.id(), service.as_str(), None, error)
     }
 
     /// Without a leader, no instance can be withdrawn from the catalogue.
@@ -109,7 +109,7 @@ impl ServiceHandler<'_> {
     }
 
     async fn list(&self) -> Result<(), Failure> {
-        let catalog = known(self.hosted).await?;
+        let catalog = known(self.handles).await?;
         let stale = self.is_stale().await;
         let all = catalog.borrow().as_ref().map_or_default(|all| listed(all, stale));
         for service in all {
@@ -119,7 +119,7 @@ impl ServiceHandler<'_> {
     }
 
     async fn find(&self, wanted: &Filter) -> Result<(), Failure> {
-        let catalog = known(self.hosted).await?;
+        let catalog = known(self.handles).await?;
         let stale = self.is_stale().await;
         let document = |found: Found<'_>| {
             ServiceAnswer::Instance(Box::new(InstanceDoc { stale, ..found.into() }))
@@ -148,7 +148,7 @@ impl ServiceHandler<'_> {
     }
 
     async fn watch(&self, wanted: &Filter) -> Result<(), Failure> {
-        let mut catalog_rx = known(self.hosted).await?;
+        let mut catalog_rx = known(self.handles).await?;
         let (mut sent, mut seen, mut is_live) = (SentInstances::new(), 0, false);
         loop {
             let changes = catalog_rx
@@ -175,7 +175,7 @@ impl ServiceHandler<'_> {
     }
 
     fn not_in_cluster(&self) -> Failure {
-        failure(self.hosted.node.id(), "", None, &Error::NoCluster.into())
+        failure(self.handles.node.id(), "", None, &Error::NoCluster.into())
     }
 
     /// Reads an instance's registry record with a linearizable read.
@@ -259,8 +259,8 @@ impl ServiceHandler<'_> {
 }
 
 /// Derives the default instance id from the instance's address and port.
-fn id_of(hosted: &Hosted, registration: &Registration) -> Name {
-    let own = hosted.node.id().short().to_string();
+fn id_of(handles: &NodeHandles, registration: &Registration) -> Name {
+    let own = handles.node.id().short().to_string();
     let host = registration.address.as_ref().unwrap_or(&own).to_ascii_lowercase();
     let letter = |char: char| if char.is_ascii_alphanumeric() { char } else { '-' };
     let host: String = host.chars().map(letter).take(50).collect();

@@ -23,7 +23,7 @@ use tracing::info;
 
 use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
-use super::handles::{Hosted, REPLY_QUEUE};
+use super::handles::{NodeHandles, REPLY_QUEUE};
 use super::protocol::{Blob, Failure, OUTDATED, Reply, Request};
 use super::{blob_stream, dev, lines, socket, traces};
 
@@ -119,7 +119,7 @@ impl Remote {
 
 #[derive(Debug)]
 pub struct Local {
-    hosted: Arc<Hosted>,
+    handles: Arc<NodeHandles>,
     running: RunningNode,
     replies: mpsc::Receiver<Reply>,
     /// Whether the current request changes anything.
@@ -187,11 +187,14 @@ impl Session {
             distrust_log(data).map_err(|error| data_dir_failure(&error))?;
         }
         let closed = std::fs::read_to_string(data.join(CLOSED_FILE)).ok();
-        let hosted =
-            Hosted { running: false, closed, ..Hosted::further(node, data.to_owned(), None) };
+        let handles = NodeHandles {
+            running: false,
+            closed,
+            ..NodeHandles::further(node, data.to_owned(), None)
+        };
         let (_, replies) = mpsc::channel(1);
         Ok(Session::Local(Box::new(Local {
-            hosted: Arc::new(hosted),
+            handles: Arc::new(handles),
             running,
             replies,
             changing: false,
@@ -248,7 +251,7 @@ impl Session {
             Session::Local(local) => {
                 let (sender, receiver) = mpsc::channel(REPLY_QUEUE);
                 local.replies = receiver;
-                task::spawn(execute(Arc::clone(&local.hosted), request, sender));
+                task::spawn(execute(Arc::clone(&local.handles), request, sender));
                 Ok(())
             }
         }
@@ -270,7 +273,7 @@ impl Session {
                 blob_stream::send_blob(source, &mut remote.stream).await?;
             }
             Session::Local(local) => {
-                return blob_stream::put(&local.hosted, key, source).await.map(Reply::Written);
+                return blob_stream::put(&local.handles, key, source).await.map(Reply::Written);
             }
         }
         self.drain().await?.ok_or_else(ended)
@@ -318,7 +321,7 @@ impl Session {
         const UNKNOWN_REQUEST: &str =
             "the running node does not understand the request: unknown variant";
         match self {
-            Session::Local(local) if local.hosted.node.has_stopped() => {
+            Session::Local(local) if local.handles.node.has_stopped() => {
                 match local.running.stopped().await {
                     Err(error) => Failure::new(host_code(&error), error.to_string()).unanswered(),
                     Ok(()) => failure,

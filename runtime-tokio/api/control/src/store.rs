@@ -13,9 +13,9 @@ use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::stores::{FIRST, Stores, StoresError};
 
 use super::failures::{node_failure, write_failure};
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::nodes::resolve;
-use super::protocol::store::{PlanDoc, StoreAnswer, StoreAsk, StoreDoc};
+use super::protocol::store::{PlanDoc, StoreAnswer, StoreDoc, StoreRequest};
 use super::protocol::{Code, Failure, Reply};
 
 /// Maximum time to wait for connected members to confirm a checkpoint. They normally confirm
@@ -26,15 +26,15 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const INITIAL_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: StoreAsk,
+    handles: &NodeHandles,
+    request: StoreRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let node = &hosted.node;
+    let node = &handles.node;
     let change = match request {
-        StoreAsk::Seal { newcomers_read } => Change::Seal { newcomers: newcomers_read.into() },
-        StoreAsk::RotateKey => Change::RotateKey,
-        StoreAsk::Prune { dry_run, absent_after_ms, older_than_ms } => {
+        StoreRequest::Seal { newcomers_read } => Change::Seal { newcomers: newcomers_read.into() },
+        StoreRequest::RotateKey => Change::RotateKey,
+        StoreRequest::Prune { dry_run, absent_after_ms, older_than_ms } => {
             let plan = node.prune_older(older_than_ms, absent_after_ms, !dry_run).await?;
             let (done, missing) = match dry_run {
                 true => (false, plan.missing.clone()),
@@ -52,17 +52,17 @@ pub(super) async fn answer(
             let answer = StoreAnswer::Pruned(PlanDoc::new(plan, dry_run, done));
             return send(replies, Reply::Store(answer)).await;
         }
-        StoreAsk::Status => {
+        StoreRequest::Status => {
             let status = node.status().await?;
             let store = status.founding.map(|founding| founding.store().to_string());
             let sealing = status.node.sealing.map(Into::into);
             return send(replies, Reply::Store(StoreAnswer::Status { store, sealing })).await;
         }
-        StoreAsk::Create { name, only_for } => {
+        StoreRequest::Create { name, only_for } => {
             let mut nodes = BTreeSet::new();
             for node in &only_for {
-                let id = resolve(&hosted.node, node).await?;
-                let why = match hosted.node.standing(id).await? {
+                let id = resolve(&handles.node, node).await?;
+                let why = match handles.node.standing(id).await? {
                     Some(State::Active) => {
                         nodes.insert(id);
                         continue;
@@ -73,21 +73,21 @@ pub(super) async fn answer(
                 return Err(Failure::not_found(format!("{id} {why}")));
             }
             let only_for = Some(nodes).filter(|nodes| !nodes.is_empty());
-            let made = stores(hosted)?.create(&name, only_for).await.map_err(stores_failure)?;
+            let made = stores(handles)?.create(&name, only_for).await.map_err(stores_failure)?;
             let founding = made.status().await?.founding;
             let store = founding.map_or_else(String::new, |of| of.store().to_string());
             return send(replies, Reply::Store(StoreAnswer::Created { name, store })).await;
         }
-        StoreAsk::Archive { name } => {
-            let store = stores(hosted)?.archive(&name).await.map_err(stores_failure)?.to_string();
+        StoreRequest::Archive { name } => {
+            let store = stores(handles)?.archive(&name).await.map_err(stores_failure)?.to_string();
             return send(replies, Reply::Store(StoreAnswer::Archived { name, store })).await;
         }
-        StoreAsk::List => return list(hosted, replies).await,
+        StoreRequest::List => return list(handles, replies).await,
     };
     let before = node.status().await?.node;
-    node.write(vec![change]).await.map_err(|error| write_failure(hosted, error))?;
+    node.write(vec![change]).await.map_err(|error| write_failure(handles, error))?;
     let answer = match request {
-        StoreAsk::Seal { .. } => {
+        StoreRequest::Seal { .. } => {
             let entries = if before.sealing.is_some() { 0 } else { before.held };
             StoreAnswer::Sealed { entries }
         }
@@ -110,16 +110,16 @@ async fn confirmed(node: &Node) -> Result<Proposal, NodeError> {
     Ok(soon)
 }
 
-fn stores(hosted: &Hosted) -> Result<&Stores, Failure> {
-    hosted.stores.as_ref().ok_or_else(|| match hosted.running {
+fn stores(handles: &NodeHandles) -> Result<&Stores, Failure> {
+    handles.stores.as_ref().ok_or_else(|| match handles.running {
         true => Failure::usage("secondary stores are managed through the main store: omit --store"),
         false => Failure::unreachable("secondary stores require a running node: `quorate up`"),
     })
 }
 
-async fn list(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
-    let stores = stores(hosted)?;
-    let first = hosted.node.quick_status().await?;
+async fn list(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
+    let stores = stores(handles)?;
+    let first = handles.node.quick_status().await?;
     let mut all = vec![StoreDoc {
         name: FIRST.to_owned(),
         store: first.founding.map_or_else(String::new, |of| of.store().to_string()),

@@ -19,7 +19,7 @@ use quorate_runtime_tokio::node::stores::declared::{self, Declared};
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, StoreStatus, directory, opened_before};
 
 use super::failures::{data_dir_failure, host_code};
-use super::handles::Hosted;
+use super::handles::NodeHandles;
 use super::protocol::{Failure, StatusDoc, StoreStatusDoc};
 use super::report;
 use crate::boxed::boxed;
@@ -33,7 +33,7 @@ pub use writability::{Cause, Writability};
 #[derive(Clone, Debug)]
 pub struct Store {
     /// The handle that serves requests for this store only.
-    pub hosted: Hosted,
+    pub handles: NodeHandles,
     /// The store's declaration, or `None` for the store that the request addressed.
     pub declared: Option<Declared>,
     /// The error with which the store recently stopped, if any.
@@ -43,13 +43,13 @@ pub struct Store {
 impl Store {
     /// Wraps the store that a request addressed.
     #[must_use]
-    pub fn addressed(hosted: &Hosted) -> Store {
-        Store { hosted: hosted.clone(), declared: None, recent_failure: None }
+    pub fn addressed(handles: &NodeHandles) -> Store {
+        Store { handles: handles.clone(), declared: None, recent_failure: None }
     }
 
     /// Returns the other active mesh members that should have this store.
     async fn other_members(&self) -> Result<BTreeSet<NodeId>, Failure> {
-        let main = self.hosted.first.as_ref().unwrap_or(&self.hosted.node);
+        let main = self.handles.first.as_ref().unwrap_or(&self.handles.node);
         let members = main.quick_status().await?.members;
         let active =
             members.iter().filter(|member| member.state == State::Active).map(|member| member.node);
@@ -63,34 +63,34 @@ impl Store {
 /// opened.
 pub type Visited<T> = (String, Result<T, Failure>);
 
-/// Visits the store that `hosted` serves, and then its secondary stores.
+/// Visits the store that `handles` serves, and then its secondary stores.
 pub async fn visit_all<T, F>(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     visit: impl Fn(Store) -> F,
 ) -> Result<Vec<Visited<T>>, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    let mut all = vec![(FIRST.to_owned(), visit(Store::addressed(hosted)).await)];
-    all.extend(visit_secondary(hosted, visit).await?);
+    let mut all = vec![(FIRST.to_owned(), visit(Store::addressed(handles)).await)];
+    all.extend(visit_secondary(handles, visit).await?);
     Ok(all)
 }
 
 /// Visits every secondary store that the node should have open: concurrently if the node is
-/// running, otherwise by opening one directory at a time. Visits nothing if `hosted` is itself a
+/// running, otherwise by opening one directory at a time. Visits nothing if `handles` is itself a
 /// secondary store.
 pub async fn visit_secondary<T, F>(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     visit: impl Fn(Store) -> F,
 ) -> Result<Vec<Visited<T>>, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    if hosted.running {
-        let status = hosted.stores.as_ref().map_or_default(|stores| stores.kept());
+    if handles.running {
+        let status = handles.stores.as_ref().map_or_default(|stores| stores.kept());
         let mut visits = Vec::new();
         for status in status {
-            let (name, store) = (status.declared.name.clone(), running(hosted, status));
+            let (name, store) = (status.declared.name.clone(), running(handles, status));
             let visiting = store.map(&visit);
             visits.push(async move {
                 match visiting {
@@ -102,23 +102,23 @@ where
         return Ok(join_all(visits).await);
     }
     let mut visited = Vec::new();
-    for declared in stores_on_disk(hosted).await? {
+    for declared in stores_on_disk(handles).await? {
         let name = declared.name.clone();
-        visited.push((name, visit_stopped(hosted, declared, &visit).await));
+        visited.push((name, visit_stopped(handles, declared, &visit).await));
     }
     Ok(visited)
 }
 
-fn running(main: &Hosted, status: StoreStatus) -> Result<Store, Failure> {
+fn running(main: &NodeHandles, status: StoreStatus) -> Result<Store, Failure> {
     let recent_failure = status.recent_failure().map(str::to_owned);
     let Opened { node, data } = status.opened.map_err(Failure::storage)?;
-    let hosted = Hosted::further(node, data, Some(main.node.clone()));
-    Ok(Store { hosted, declared: Some(status.declared), recent_failure })
+    let handles = NodeHandles::further(node, data, Some(main.node.clone()));
+    Ok(Store { handles, declared: Some(status.declared), recent_failure })
 }
 
 /// Returns the secondary stores of a stopped node, excluding those that are declared but have never
 /// been on this node.
-async fn stores_on_disk(main: &Hosted) -> Result<Vec<Declared>, Failure> {
+async fn stores_on_disk(main: &NodeHandles) -> Result<Vec<Declared>, Failure> {
     let me = main.node.id();
     let state = main.node.standing(me).await?;
     let opened = opened_before(&main.data).map_err(|error| Failure::storage(error.to_string()))?;
@@ -134,7 +134,7 @@ async fn stores_on_disk(main: &Hosted) -> Result<Vec<Declared>, Failure> {
 
 /// Opens a store that no running node has open, for one visit.
 pub(super) async fn visit_stopped<T, F>(
-    main: &Hosted,
+    main: &NodeHandles,
     declared: Declared,
     visit: &impl Fn(Store) -> F,
 ) -> Result<T, Failure>
@@ -151,15 +151,16 @@ where
     if node.was_suspect() {
         distrust_log(&data).map_err(|error| data_dir_failure(&error))?;
     }
-    let hosted = Hosted { running: false, ..Hosted::further(node, data, Some(main.node.clone())) };
-    let result = visit(Store { hosted, declared: Some(declared), recent_failure: None }).await;
+    let handles =
+        NodeHandles { running: false, ..NodeHandles::further(node, data, Some(main.node.clone())) };
+    let result = visit(Store { handles, declared: Some(declared), recent_failure: None }).await;
     running.stop().await.map_err(|error| Failure::new(host_code(&error), error.to_string()))?;
     result
 }
 
 /// Returns whether each store accepts writes, starting with the addressed store.
-pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, Failure> {
-    let all = visit_all(hosted, |store| async move { store.writability().await }).await?;
+pub async fn writability(handles: &NodeHandles) -> Result<Vec<(String, Writability)>, Failure> {
+    let all = visit_all(handles, |store| async move { store.writability().await }).await?;
     let judged = |(name, result): Visited<Writability>| {
         (name, result.unwrap_or_else(Writability::unavailable))
     };
@@ -167,34 +168,35 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
 }
 
 /// Leaves out the connections whose peers do not answer.
-pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
-    let (peers, metrics) = hosted.node.peers().await?;
+pub async fn count_links(handles: &NodeHandles, doc: &mut StatusDoc) -> Result<(), Failure> {
+    let (peers, metrics) = handles.node.peers().await?;
     let silent = peers.iter().filter(|it| !it.open && metrics.links.contains_key(&it.node));
     doc.links = metrics.links.len().saturating_sub(silent.count()) as u64;
     Ok(())
 }
 
 /// Returns the status of the addressed store, with a summary of each secondary store.
-pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
-    let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
-    let mut doc = report::status(hosted, status?);
-    super::key_status::annotate(hosted, &mut doc).await?;
-    count_links(hosted, &mut doc).await?;
-    doc.write_refusal = Store::addressed(hosted).writability().await?.refusal();
+pub(super) async fn status(handles: &NodeHandles, quick: bool) -> Result<StatusDoc, Failure> {
+    let status =
+        if quick { handles.node.quick_status().await } else { handles.node.status().await };
+    let mut doc = report::status(handles, status?);
+    super::key_status::annotate(handles, &mut doc).await?;
+    count_links(handles, &mut doc).await?;
+    doc.write_refusal = Store::addressed(handles).writability().await?.refusal();
     doc.writable &= doc.write_refusal.is_none();
-    if hosted.running {
-        let counters = hosted.node.counters().await?;
+    if handles.running {
+        let counters = handles.node.counters().await?;
         doc.deduplication = Some(report::deduplication(&counters));
     }
-    if quick && !hosted.running {
+    if quick && !handles.running {
         // Skip the summaries: on a stopped node they would require opening every store.
         return Ok(doc);
     }
     let summary = |store: Store| async move {
-        let entries = store.hosted.node.quick_status().await?.node.held;
+        let entries = store.handles.node.quick_status().await?.node.held;
         Ok((Some(entries), store.writability().await?))
     };
-    for (name, result) in visit_secondary(hosted, summary).await? {
+    for (name, result) in visit_secondary(handles, summary).await? {
         let (entries, writability) =
             result.unwrap_or_else(|why| (None, Writability::unavailable(why)));
         doc.stores.push(StoreStatusDoc { name, entries, write_refusal: writability.refusal() });

@@ -23,10 +23,10 @@ use serde::{Deserialize, Serialize};
 use super::audit;
 use super::date::{now_ms, utc};
 use super::failures::write_failure;
-use super::handles::{Hosted, Replies, send};
+use super::handles::{NodeHandles, Replies, send};
 use super::owner::Owner;
 use super::protocol::properties::Audit;
-use super::protocol::token::{TokenAnswer, TokenAsk, TokenDoc};
+use super::protocol::token::{TokenAnswer, TokenDoc, TokenRequest};
 use super::protocol::{Failure, Reply};
 
 /// The prefix of Quorate's reserved keys. Over HTTP, only the node's owner can access them.
@@ -53,15 +53,15 @@ struct TokenRecord {
 }
 
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: TokenAsk,
+    handles: &NodeHandles,
+    request: TokenRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
     match request {
-        TokenAsk::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate } => {
+        TokenRequest::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate } => {
             let created_ms = now_ms();
             let expires_ms = lifetime_ms.map(|lifetime_ms| created_ms.saturating_add(lifetime_ms));
-            let id = free_id(hosted).await?;
+            let id = free_id(handles).await?;
             let subject = format!("{id} {name}");
             let audited = Audit { action: "create token", subject, frequent: false };
             let token = TokenDoc {
@@ -76,44 +76,44 @@ pub(super) async fn answer(
                 expires_ms,
                 rate,
             };
-            let created = audit::around(hosted, Some(audited), create(hosted, token)).await;
+            let created = audit::around(handles, Some(audited), create(handles, token)).await;
             send(replies, Reply::Token(created?)).await
         }
-        TokenAsk::List => {
-            for token in all(&hosted.node).await? {
+        TokenRequest::List => {
+            for token in all(&handles.node).await? {
                 send(replies, Reply::Token(TokenAnswer::Listed(token))).await?;
             }
             Ok(())
         }
-        TokenAsk::Revoke { id } => {
+        TokenRequest::Revoke { id } => {
             // Accept a whole token too: an operator who finds a leaked token has all of it.
             let whole = id.trim().strip_prefix(MARK).and_then(|rest| rest.split('_').next());
             let id = whole.unwrap_or(id.trim());
-            let found = all(&hosted.node).await?.into_iter().find(|token| token.id == id);
+            let found = all(&handles.node).await?.into_iter().find(|token| token.id == id);
             let Some(TokenDoc { id, name, .. }) = found else {
                 let message = "this store has no token with that id: `quorate token list` shows its tokens. \
                      Each secondary store has its own, selected with `--store`";
                 return Err(Failure::not_found(message));
             };
-            let deleted = hosted.node.delete(key(&id).as_bytes()).await;
-            deleted.map_err(|error| write_failure(hosted, error))?;
+            let deleted = handles.node.delete(key(&id).as_bytes()).await;
+            deleted.map_err(|error| write_failure(handles, error))?;
             send(replies, Reply::Token(TokenAnswer::Revoked { id, name })).await
         }
-        TokenAsk::Owner { replace } => {
-            let owner = owner_of(hosted)?;
+        TokenRequest::Owner { replace } => {
+            let owner = owner_of(handles)?;
             let token = if replace { owner.replace() } else { owner.token() }?;
             send(replies, Reply::Token(TokenAnswer::Owner { token })).await
         }
-        TokenAsk::SignIn { token } => {
-            let (url, code) = owner_of(hosted)?.create_code(token)?;
+        TokenRequest::SignIn { token } => {
+            let (url, code) = owner_of(handles)?.create_code(token)?;
             send(replies, Reply::Token(TokenAnswer::SignIn { url, code })).await
         }
     }
 }
 
-fn owner_of(hosted: &Hosted) -> Result<&Owner, Failure> {
+fn owner_of(handles: &NodeHandles) -> Result<&Owner, Failure> {
     let message = "the owner's token is for all stores of a running node: leave out `--store`";
-    hosted.owner.as_ref().ok_or_else(|| Failure::usage(message))
+    handles.owner.as_ref().ok_or_else(|| Failure::usage(message))
 }
 
 /// A cache of the tokens that clients have presented. A token's record is not read again while its
@@ -230,7 +230,7 @@ pub fn token_in(text: &str) -> Option<&str> {
     marks.find_map(|(at, _)| parts(text.get(at..at + length)?).map(|(id, _)| id))
 }
 
-async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure> {
+async fn create(handles: &NodeHandles, token: TokenDoc) -> Result<TokenAnswer, Failure> {
     let TokenDoc { id, name, expires_ms, .. } = token.clone();
     if name.is_empty() || name.len() > MAX_NAME_BYTES {
         let message = format!("a token's name must be 1 to {MAX_NAME_BYTES} bytes long");
@@ -241,7 +241,7 @@ async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure
         return Err(Failure::usage(message));
     }
     let is_restricted = token.read_only || token.write_only || !token.prefix.0.is_empty();
-    if token.admin && (is_restricted || hosted.first.is_some()) {
+    if token.admin && (is_restricted || handles.first.is_some()) {
         let message = "an admin token has every right of the node's owner, so it cannot be \
                        read-only, write-only, or limited to a prefix or a secondary store";
         return Err(Failure::usage(message));
@@ -251,17 +251,17 @@ async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure
         return Err(Failure::usage(message));
     }
     let whole = format!("{MARK}{id}_{}", Hash(secret()));
-    let issuer = token.admin.then(|| issuer_of(&hosted.node));
-    let record = TokenRecord { hash: hash_of(&hosted.node, &whole, &token), token, issuer };
+    let issuer = token.admin.then(|| issuer_of(&handles.node));
+    let record = TokenRecord { hash: hash_of(&handles.node, &whole, &token), token, issuer };
     let value = serde_json::to_vec(&record).expect("serialization failed");
     let put = Change::Put { key: key(&id).into(), value: value.into() };
-    hosted.node.write(vec![put]).await.map_err(|error| write_failure(hosted, error))?;
+    handles.node.write(vec![put]).await.map_err(|error| write_failure(handles, error))?;
     Ok(TokenAnswer::Created { id, name, token: whole, expires_ms })
 }
 
 /// Returns an unused token id. Fails if the token limit has been reached.
-async fn free_id(hosted: &Hosted) -> Result<String, Failure> {
-    let all = all(&hosted.node).await?;
+async fn free_id(handles: &NodeHandles) -> Result<String, Failure> {
+    let all = all(&handles.node).await?;
     if all.len() >= MAX_TOKENS {
         let message = format!("the limit of {MAX_TOKENS} tokens has been reached: revoke some");
         return Err(Failure::refused(message));
@@ -280,10 +280,13 @@ pub(super) async fn ids(node: &Node) -> Result<BTreeSet<String>, Failure> {
 }
 
 /// Revokes the tokens that are not in `valid`, after their revocations may have been discarded.
-pub(super) async fn revoke_again(hosted: &Hosted, valid: &BTreeSet<String>) -> Result<(), Failure> {
-    for id in ids(&hosted.node).await?.difference(valid) {
-        let deleted = hosted.node.delete(key(id).as_bytes()).await;
-        deleted.map_err(|error| write_failure(hosted, error))?;
+pub(super) async fn revoke_again(
+    handles: &NodeHandles,
+    valid: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    for id in ids(&handles.node).await?.difference(valid) {
+        let deleted = handles.node.delete(key(id).as_bytes()).await;
+        deleted.map_err(|error| write_failure(handles, error))?;
         tracing::info!(id, "revoked a token again, because its revocation was discarded");
     }
     Ok(())

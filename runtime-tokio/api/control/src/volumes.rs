@@ -15,7 +15,7 @@ use quorate_units::format_size;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::handles::{Hosted, blocking};
+use crate::handles::{NodeHandles, blocking};
 use crate::stores::{Store, visit_secondary};
 
 /// The folders that may have a volume of their own, apart from those of secondary stores and applications.
@@ -30,15 +30,15 @@ static TURN: Semaphore = Semaphore::const_new(1);
 static CURRENT: Mutex<PathBuf> = Mutex::new(PathBuf::new());
 
 /// Returns the folders with the node's data that may have a volume of their own.
-pub(crate) async fn folders(hosted: &Hosted) -> Vec<PathBuf> {
-    let mut folders = FOLDERS.map(|name| hosted.data.join(name)).to_vec();
-    if let Some(apps) = &hosted.apps {
+pub(crate) async fn folders(handles: &NodeHandles) -> Vec<PathBuf> {
+    let mut folders = FOLDERS.map(|name| handles.data.join(name)).to_vec();
+    if let Some(apps) = &handles.apps {
         folders.extend(apps.data_directories(None).await);
     }
-    if hosted.running {
-        let content = |store: Store| async move { Ok(store.hosted.data.join("content")) };
+    if handles.running {
+        let content = |store: Store| async move { Ok(store.handles.data.join("content")) };
         // A store that is not open has a check of its own.
-        let stores = visit_secondary(hosted, content).await.unwrap_or_default();
+        let stores = visit_secondary(handles, content).await.unwrap_or_default();
         folders.extend(stores.into_iter().filter_map(|(_, folder)| folder.ok()));
     }
     folders

@@ -13,7 +13,7 @@ use quorate_runtime_tokio::node::content::blob_store::Pin;
 use quorate_runtime_tokio::node::read::Value;
 
 use super::failures::write_failure;
-use super::handles::Hosted;
+use super::handles::NodeHandles;
 use super::import::missing_values;
 use super::protocol::{BatchChange, Blob, Failure, Request, WrittenDoc};
 use super::token::{is_reserved, reserved};
@@ -21,22 +21,22 @@ use super::token::{is_reserved, reserved};
 /// Executes a write request. If `expected` is given, the write succeeds only if that key still has
 /// those heads.
 pub async fn change(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     request: Request,
     expected: Option<(&[u8], &[Hash])>,
 ) -> Result<WrittenDoc, Failure> {
-    is_open(hosted, &request)?;
+    is_open(handles, &request)?;
     let Ok(changes) = changes(request) else { unreachable!("the request is not a write to a key") };
     let expected = expected.map(|(key, heads)| Change::Expect {
         key: Bytes::copy_from_slice(key),
         heads: heads.to_vec(),
     });
-    write(hosted, expected.into_iter().chain(changes).collect()).await
+    write(handles, expected.into_iter().chain(changes).collect()).await
 }
 
 /// Checks that the store is open for writes and that the request's key is not reserved.
-pub(super) fn may_write(hosted: &Hosted, request: &Request) -> Result<(), Failure> {
-    is_open(hosted, request)?;
+pub(super) fn may_write(handles: &NodeHandles, request: &Request) -> Result<(), Failure> {
+    is_open(handles, request)?;
     match request {
         Request::Put { key, .. } if is_reserved(&key.0) => Err(reserved(&key.0)),
         _ => Ok(()),
@@ -44,8 +44,8 @@ pub(super) fn may_write(hosted: &Hosted, request: &Request) -> Result<(), Failur
 }
 
 /// Fails if the request is a write and the store is closed.
-pub(super) fn is_open(hosted: &Hosted, request: &Request) -> Result<(), Failure> {
-    if let Some(joining) = &hosted.joining
+pub(super) fn is_open(handles: &NodeHandles, request: &Request) -> Result<(), Failure> {
+    if let Some(joining) = &handles.joining
         && joining.is_alone()
         && (request.changes() || matches!(request, Request::Cluster { .. } | Request::App { .. }))
     {
@@ -53,7 +53,7 @@ pub(super) fn is_open(hosted: &Hosted, request: &Request) -> Result<(), Failure>
         let message = format!("this node has not joined its mesh yet. It is {progress}");
         return Err(Failure::unreachable(message));
     }
-    match hosted.closed.as_ref().filter(|_| request.writes()) {
+    match handles.closed.as_ref().filter(|_| request.writes()) {
         Some(why) => Err(Failure::refused(format!("{why}: it is read-only"))),
         None => Ok(()),
     }
@@ -98,7 +98,10 @@ fn of_batch(change: BatchChange) -> Change {
     }
 }
 
-pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<WrittenDoc, Failure> {
+pub(super) async fn write(
+    handles: &NodeHandles,
+    changes: Vec<Change>,
+) -> Result<WrittenDoc, Failure> {
     let key = |change: &Change| match change {
         Change::Put { key, .. } | Change::Add { key, .. } | Change::SetAdd { key, .. } => {
             Some(key.clone())
@@ -112,13 +115,13 @@ pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<Writt
     if let Some(key) = changes.iter().filter_map(key).find(|key| is_reserved(key)) {
         return Err(reserved(&key));
     }
-    let _pins = check_references(&hosted.node, &changes).await?;
+    let _pins = check_references(&handles.node, &changes).await?;
     let link = match &changes[..] {
-        [Change::Delete { key }] => delete(&hosted.node, key.clone()).await,
-        _ => hosted.node.write(changes).await,
+        [Change::Delete { key }] => delete(&handles.node, key.clone()).await,
+        _ => handles.node.write(changes).await,
     };
-    let Link { author, seq, hash } = link.map_err(|error| write_failure(hosted, error))?;
-    let reaches_nobody = hosted.node.is_said_to_be_removed().await.unwrap_or(false);
+    let Link { author, seq, hash } = link.map_err(|error| write_failure(handles, error))?;
+    let reaches_nobody = handles.node.is_said_to_be_removed().await.unwrap_or(false);
     Ok(WrittenDoc { author: author.to_string(), seq, hash: hash.to_string(), reaches_nobody })
 }
 

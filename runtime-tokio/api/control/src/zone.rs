@@ -17,8 +17,8 @@ use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
 use tokio::time::{Instant, sleep};
 
-use super::handles::{Hosted, Replies, send};
-use super::protocol::zone::{ZoneAnswer, ZoneAsk};
+use super::handles::{NodeHandles, Replies, send};
+use super::protocol::zone::{ZoneAnswer, ZoneRequest};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::{failure, only_witness, procedure_failure, refusal};
 use status::document;
@@ -35,24 +35,24 @@ const WITNESS_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn answer(
-    hosted: &Hosted,
-    request: ZoneAsk,
+    handles: &NodeHandles,
+    request: ZoneRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let registry = Registry::new(hosted.node.cluster().with_timeout(TIMEOUT));
-    let handler = Zones { hosted, registry, replies };
+    let registry = Registry::new(handles.node.cluster().with_timeout(TIMEOUT));
+    let handler = Zones { handles, registry, replies };
     match request {
-        ZoneAsk::Invite { name } => handler.invite(&name).await,
-        ZoneAsk::Follow { ticket, definition } => handler.follow(&ticket, definition).await,
-        ZoneAsk::Witness { ticket, terms } => handler.witness(&ticket, terms).await,
-        ZoneAsk::Part { name } => handler.part(&name).await,
-        ZoneAsk::Status { name } => handler.status(name.as_ref()).await,
-        ZoneAsk::Promote { name, yes, lossless } => handler.promote(&name, yes, lossless).await,
+        ZoneRequest::Invite { name } => handler.invite(&name).await,
+        ZoneRequest::Follow { ticket, definition } => handler.follow(&ticket, definition).await,
+        ZoneRequest::Witness { ticket, terms } => handler.witness(&ticket, terms).await,
+        ZoneRequest::Part { name } => handler.part(&name).await,
+        ZoneRequest::Status { name } => handler.status(name.as_ref()).await,
+        ZoneRequest::Promote { name, yes, lossless } => handler.promote(&name, yes, lossless).await,
     }
 }
 
 struct Zones<'a> {
-    hosted: &'a Hosted,
+    handles: &'a NodeHandles,
     registry: Registry,
     replies: &'a Replies,
 }
@@ -63,7 +63,7 @@ impl Zones<'_> {
     }
 
     fn failed(&self, name: &Name, error: &ClusterError) -> Failure {
-        failure(self.hosted.node.id(), name.as_str(), None, error)
+        failure(self.handles.node.id(), name.as_str(), None, error)
     }
 
     async fn view(&self, name: &Name) -> Result<View, Failure> {
@@ -73,7 +73,7 @@ impl Zones<'_> {
     /// Returns this cluster's zone id.
     async fn own(&self, name: &Name) -> Result<ZoneId, Failure> {
         let failed = |error: ClusterError| self.failed(name, &error);
-        let status = self.hosted.node.cluster().status().await.map_err(failed)?;
+        let status = self.handles.node.cluster().status().await.map_err(failed)?;
         let id = status.cluster.ok_or_else(|| failed(Error::NoCluster.into()))?;
         Ok(ZoneId(id.0))
     }
@@ -81,7 +81,7 @@ impl Zones<'_> {
     fn procedure_failed(&self, name: &Name, error: procedures::Error<Failure>) -> Failure {
         match error {
             procedures::Error::Refused(Refusal::Missing) => missing(name),
-            error => procedure_failure(self.hosted.node.id(), name, error, &ShortIds),
+            error => procedure_failure(self.handles.node.id(), name, error, &ShortIds),
         }
     }
 
@@ -108,7 +108,7 @@ impl Zones<'_> {
     }
 
     fn apps(&self) -> Result<&quorate_app_host::Apps, Failure> {
-        self.hosted.apps.as_ref().ok_or_else(|| {
+        self.handles.apps.as_ref().ok_or_else(|| {
             Failure::refused(
                 "this node does not run applications: run the command on one that does, or start \
                  this node with `quorate up --apps`",
@@ -122,7 +122,7 @@ impl Zones<'_> {
         mut definition: Option<Box<Definition>>,
     ) -> Result<(), Failure> {
         if let Some(definition) = &mut definition {
-            Box::pin(crate::app::env_files::seal(self.hosted, self.replies, definition)).await?;
+            Box::pin(crate::app::env_files::seal(self.handles, self.replies, definition)).await?;
         }
         let name = self.join(ticket, definition, None).await?;
         self.done(&name, "follows").await
@@ -196,13 +196,13 @@ impl Zones<'_> {
 
     async fn status(&self, name: Option<&Name>) -> Result<(), Failure> {
         let view = self.registry.view().await;
-        let view = view.map_err(|error| failure(self.hosted.node.id(), "zones", None, &error))?;
-        let unreachable = status::unreachable(self.hosted, &view).await;
+        let view = view.map_err(|error| failure(self.handles.node.id(), "zones", None, &error))?;
+        let unreachable = status::unreachable(self.handles, &view).await;
         let wanted = view.apps().filter(|(app_name, _)| name.is_none_or(|name| name == *app_name));
         for (app_name, app) in wanted {
             match &app.zone {
                 Some(zone) => {
-                    let mut doc = document(self.hosted, &view, app_name, zone);
+                    let mut doc = document(self.handles, &view, app_name, zone);
                     let lost = unreachable.iter().find(|(id, _)| zone.gates.contains_key(id));
                     doc.warning = doc.warning.or(lost.map(|(_, why)| why.clone()));
                     self.send(ZoneAnswer::Zone(Box::new(doc))).await?;

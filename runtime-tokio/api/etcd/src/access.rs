@@ -15,7 +15,7 @@ use quorate_control::access::{
     resource,
 };
 use quorate_control::audit::{self, Initiator};
-use quorate_control::protocol::cluster::Ask;
+use quorate_control::protocol::cluster::ClusterRequest;
 use quorate_control::protocol::properties::Audit;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::sorted::SortedSet;
@@ -312,7 +312,7 @@ impl Access {
             result.as_ref().map(drop).map_err(errors::failure)
         };
         let change = Audit { action, subject, frequent: false };
-        audit::change(&backend.hosted, self.initiator(), change, work.boxed()).await;
+        audit::change(&backend.handles, self.initiator(), change, work.boxed()).await;
         result
     }
 
@@ -338,14 +338,14 @@ impl Access {
     }
 
     pub(crate) async fn audit_denial(&self, backend: &Backend, operation: &'static str) {
-        Box::pin(self.caller.audit_denial(&backend.hosted, Initiator::etcd(self.peer), operation))
+        Box::pin(self.caller.audit_denial(&backend.handles, Initiator::etcd(self.peer), operation))
             .await;
     }
 
     /// Logs a call's result as the other listeners log that of `request`, which has the same effect.
     pub(crate) fn audit_as<T>(
         &self,
-        request: &Ask,
+        request: &ClusterRequest,
         result: Result<T, Status>,
     ) -> Result<T, Status> {
         if let Some(change) = request.properties().audit {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_control::access::Authenticator;
 use quorate_control::cluster::incomplete;
 use quorate_control::date::now_ms;
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_etcd_admin::condition::{Alarm, Condition, Effect};
@@ -41,7 +41,7 @@ const MAX_WRITE_BYTES: usize = 4 << 20;
 const MAX_LOGINS: usize = 1 << 16;
 
 pub(crate) struct Backend {
-    pub(crate) hosted: Hosted,
+    pub(crate) handles: NodeHandles,
     pub(crate) cluster: Cluster,
     pub(crate) replica: Replica,
     /// Its `urls` are never empty.
@@ -93,10 +93,10 @@ pub(crate) fn short_id(id: &[u8]) -> u64 {
 
 impl Backend {
     pub(crate) async fn new(
-        hosted: Hosted,
+        handles: NodeHandles,
         options: Options,
     ) -> Result<Arc<Backend>, ClusterError> {
-        let cluster = hosted.node.cluster().with_adaptive_timeout(REQUEST_TIMEOUT);
+        let cluster = handles.node.cluster().with_adaptive_timeout(REQUEST_TIMEOUT);
         let idle_ms = if options.login_lifetime.is_some() { 0 } else { options.login_ms() };
         Ok(Arc::new(Backend {
             replica: cluster.replica().await?,
@@ -110,7 +110,7 @@ impl Backend {
             is_leaving: watch::Sender::new(false),
             has_published: AtomicBool::new(false),
             options,
-            authenticator: Authenticator::new(hosted.node.clone(), hosted.apps.clone()),
+            authenticator: Authenticator::new(handles.node.clone(), handles.apps.clone()),
             is_leaderless: watch::Sender::new(false),
             stop: CancellationToken::new(),
             has_caught_up: AtomicBool::new(false),
@@ -118,13 +118,13 @@ impl Backend {
             writes: Semaphore::new(MAX_WRITE_BYTES),
             hub: Mutex::default(),
             logins: Mutex::new(Logins::new(idle_ms, MAX_LOGINS)),
-            hosted,
+            handles,
             cluster,
         }))
     }
 
     pub(crate) fn me(&self) -> NodeId {
-        self.hosted.node.id()
+        self.handles.node.id()
     }
 
     /// Returns the id by which etcd clients know a node.
@@ -159,7 +159,7 @@ impl Backend {
 
     /// Fails while the disk hangs. Reads do not show that, because unlike etcd's they need no disk.
     pub(crate) async fn check_disk(&self) -> Result<(), Status> {
-        quorate_control::stores::check_disk(&self.hosted).await.map_err(|why| {
+        quorate_control::stores::check_disk(&self.handles).await.map_err(|why| {
             tracing::warn!("{why}");
             Status::unavailable(format!("quorate: {}", why.message))
         })
@@ -307,7 +307,7 @@ impl Subscription {
     pub(crate) fn with<T>(&self, change: impl FnOnce(&mut kv::Watches, u64) -> T) -> T {
         let watches = &mut self.backend.dispatch().watches;
         let result = change(watches, self.stream);
-        self.backend.hosted.etcd.watches.store(watches.count() as u64, Ordering::Relaxed);
+        self.backend.handles.etcd.watches.store(watches.count() as u64, Ordering::Relaxed);
         result
     }
 

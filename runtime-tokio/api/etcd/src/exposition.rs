@@ -37,7 +37,7 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     calls(out, &backend.metrics);
     operations(out, &backend.metrics);
     probes(out, &backend.metrics);
-    let host = backend.hosted.node.metrics().await.map_err(|_| errors::stopped())?;
+    let host = backend.handles.node.metrics().await.map_err(|_| errors::stopped())?;
     let id = |node: NodeId| format!("{:x}", backend.member_id(node));
     let links = lock(&backend.metrics.links).clone();
     let traffic = host.peers.iter().filter(|(node, _)| links.contains_key(node));
@@ -134,7 +134,7 @@ fn server(out: &mut Exposition, backend: &Backend, status: &cluster::Status) {
     let keys = state.as_ref().and_then(|it| it.registry().select(all).ok());
     let keys = keys.map_or(0, |read| read.run().count);
     let applied = state.map_or(status.commit, |it| it.registry().index());
-    let watches = backend.hosted.etcd.watches.load(Ordering::Relaxed);
+    let watches = backend.handles.etcd.watches.load(Ordering::Relaxed);
     let size = "Size of the keys and values, which the quota limits";
     for (name, help, value) in [
         ("server_has_leader", "Whether a leader is known", status.leader.is_some().into()),

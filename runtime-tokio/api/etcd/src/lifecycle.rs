@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_control::protocol::Failure;
 use quorate_control::report;
 use quorate_etcd_admin::condition::{Expected, Start};
-use quorate_runtime_tokio::node::cluster::{Read, Role, Seat};
+use quorate_runtime_tokio::node::cluster::{MemberRole, Read, Role};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tracing::{info, warn};
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         until_ready(backend).await?;
     }
     if !is_member && backend.options.snapshot.is_some() && !has_served(backend).await? {
-        backend.hosted.node.put(SERVED_KEY, b"").await?;
+        backend.handles.node.put(SERVED_KEY, b"").await?;
     }
     backend.is_open.send_replace(true);
     on_ready();
@@ -110,7 +110,7 @@ async fn until_ready(backend: &Arc<Backend>) -> Result<(), Failure> {
 }
 
 fn has_joined(backend: &Backend) -> bool {
-    backend.hosted.joining.as_ref().is_none_or(|joining| joining.progress().is_none())
+    backend.handles.joining.as_ref().is_none_or(|joining| joining.progress().is_none())
 }
 
 async fn is_outside(backend: &Backend) -> bool {
@@ -120,8 +120,8 @@ async fn is_outside(backend: &Backend) -> bool {
 /// A member that was removed while it was stopped learns that only from its peers' refusals, or from
 /// the mark that they have left.
 async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
-    let status = backend.hosted.node.quick_status().await?;
-    let status = report::status(&backend.hosted, status);
+    let status = backend.handles.node.quick_status().await?;
+    let status = report::status(&backend.handles, status);
     if status.standing == "removed" || status.reaches_nobody {
         return Err(Failure::refused(REMOVED));
     }
@@ -136,21 +136,21 @@ async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
 
 /// Founds the cluster of a node that is alone with its snapshot.
 async fn prepare(backend: &Backend) -> Result<(), Failure> {
-    let Backend { hosted, options, .. } = backend;
+    let Backend { handles, options, .. } = backend;
     check_not_removed(backend).await?;
-    let status = hosted.node.quick_status().await?;
+    let status = handles.node.quick_status().await?;
     let is_alone = options.peer.is_none() && has_joined(backend) && status.members.len() <= 1;
     if is_alone && !status.in_cluster {
         if has_served(backend).await? {
             return Err(Failure::refused(OUTDATED_SNAPSHOT));
         }
-        founding::found(&hosted.node, Vec::new(), options.snapshot.clone()).await?;
+        founding::found(&handles.node, Vec::new(), options.snapshot.clone()).await?;
     }
     Ok(())
 }
 
 async fn has_served(backend: &Backend) -> Result<bool, Failure> {
-    Ok(backend.hosted.node.get(SERVED_KEY).await?.is_some())
+    Ok(backend.handles.node.get(SERVED_KEY).await?.is_some())
 }
 
 /// Makes one attempt to load the snapshot. `opened` keeps the file for the next.
@@ -159,7 +159,7 @@ async fn load(backend: &Backend, opened: &mut Option<Arc<SnapshotFile>>) -> Resu
         Some(file) => file,
         None => founding::open(backend.options.snapshot.clone().unwrap_or_default()).await?.into(),
     };
-    match founding::load(&backend.hosted.node, Arc::clone(opened.insert(file))).await {
+    match founding::load(&backend.handles.node, Arc::clone(opened.insert(file))).await {
         Err(status) if status.code() == tonic::Code::Unavailable => {
             warn!(why = status.message(), "loading the snapshot again");
             sleep(POLL_INTERVAL).await;
@@ -200,7 +200,7 @@ async fn next_step(backend: &Backend, expected: Expected) -> Result<Start, Statu
         published => published?,
     }
     let seats = members::seats(&backend.cluster).await?;
-    let voters = seats.iter().filter(|it| it.seat == Seat::Voter).count();
+    let voters = seats.iter().filter(|it| it.seat == MemberRole::Voter).count();
     Ok(if backend.members.get(&state)?.has_formed(voters) { Start::Serve } else { Start::Wait })
 }
 

@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use quorate_control::access::connections::Connections;
 use quorate_control::access::log_handshake_failure;
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
 use quorate_runtime_tokio::net::with_backlog;
@@ -110,29 +110,29 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
 }
 
 impl Server {
-    /// Starts serving etcd clients from the registry of `hosted`.
+    /// Starts serving etcd clients from the registry of `handles`.
     ///
     /// # Errors
     ///
     /// The settings are unusable, or the address cannot be bound.
-    pub async fn open(config: Config, hosted: Hosted) -> Result<Server, Failure> {
-        Server::open_with(config.into(), hosted).await
+    pub async fn open(config: Config, handles: NodeHandles) -> Result<Server, Failure> {
+        Server::open_with(config.into(), handles).await
     }
 
     /// Like [`open`](Self::open). The caller must also call [`run`](Self::run).
     #[doc(hidden)]
-    pub async fn open_with(mut options: Options, hosted: Hosted) -> Result<Server, Failure> {
+    pub async fn open_with(mut options: Options, handles: NodeHandles) -> Result<Server, Failure> {
         let listeners = bind_all(&options).await?;
         let first = listeners.iter().find(|listener| listener.serves_clients);
         let first = first.ok_or_else(|| usage("no address is for clients"))?;
         let address = first.address;
         if options.urls.is_empty() {
-            options.urls.push(default_url(address, first.tls.is_some(), hosted.node.address()));
+            options.urls.push(default_url(address, first.tls.is_some(), handles.node.address()));
         }
-        let _ = hosted.etcd.url.set(options.urls[0].clone());
-        hosted.etcd.flag_sets_quota.store(options.quota_bytes.is_some(), Ordering::Relaxed);
-        hosted.etcd.flag_sets_history_age.store(options.retention.is_some(), Ordering::Relaxed);
-        let backend = Backend::new(hosted, options).await;
+        let _ = handles.etcd.url.set(options.urls[0].clone());
+        handles.etcd.flag_sets_quota.store(options.quota_bytes.is_some(), Ordering::Relaxed);
+        handles.etcd.flag_sets_history_age.store(options.retention.is_some(), Ordering::Relaxed);
+        let backend = Backend::new(handles, options).await;
         let backend = backend.map_err(|error| Failure::failed(error.to_string()))?;
         let tasks = TaskTracker::new();
         let own = || Arc::clone(&backend);
@@ -213,7 +213,7 @@ async fn accept_all(
             }
         };
         let client = Arc::new(Client::new(peer, room.admit()));
-        let stats = Arc::clone(&backend.hosted.etcd);
+        let stats = Arc::clone(&backend.handles.etcd);
         stats.connections.fetch_add(serves_clients.into(), Ordering::Relaxed);
         let acceptor = tls.as_mut().map(ServerTls::acceptor);
         let served = serve(

@@ -6,9 +6,9 @@ use prost::Message;
 use quorate_control::access::Permission;
 use quorate_control::cluster::incomplete;
 use quorate_control::protocol::Reply as ControlReply;
-use quorate_control::protocol::cluster::Ask;
+use quorate_control::protocol::cluster::ClusterRequest;
 use quorate_etcd_admin::condition::{Alarm, Condition};
-use quorate_runtime_tokio::node::cluster::{Read, Role, Seat, kv};
+use quorate_runtime_tokio::node::cluster::{MemberRole, Read, Role, kv};
 use tonic::Status;
 
 use crate::access::Access;
@@ -149,12 +149,14 @@ pub(crate) async fn move_leader(
     access: &Access,
     request: MoveLeaderRequest,
 ) -> Result<HeaderResponse, Status> {
-    let target =
-        members::seat_of(backend, request.target_id).await?.filter(|it| it.seat == Seat::Voter);
+    let target = members::seat_of(backend, request.target_id)
+        .await?
+        .filter(|it| it.seat == MemberRole::Voter);
     let target =
         target.ok_or_else(|| Status::failed_precondition("etcdserver: bad leader transferee"))?;
-    let transfer = Ask::TransferLeader { to: Some(target.node.to_string()) };
-    let transfer = quorate_control::cluster::answer(&backend.hosted, TRANSFER_TIMEOUT_MS, transfer);
+    let transfer = ClusterRequest::TransferLeader { to: Some(target.node.to_string()) };
+    let transfer =
+        quorate_control::cluster::answer(&backend.handles, TRANSFER_TIMEOUT_MS, transfer);
     if let ControlReply::Failure(why) = Box::pin(access.initiator().scope(transfer)).await {
         return Err(Status::unavailable(format!("quorate: {why}")));
     }

@@ -8,7 +8,7 @@ use quorate_core::machine::NodeId;
 use quorate_etcd_admin::members::{self, Members, Stage};
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, Error, MemberStatus, Read, RegistrySnapshot, Seat,
+    Cluster, ClusterError, Error, MemberRole, MemberStatus, Read, RegistrySnapshot,
 };
 use tokio::time::sleep;
 use tonic::Status;
@@ -111,7 +111,7 @@ async fn listed(backend: &Backend, read: Read) -> Listed {
     let state = backend.read(read).await?;
     let table = backend.members.get(&state)?;
     let seats = seats(&backend.cluster).await?;
-    let aliases = names::all(&backend.hosted.node).await;
+    let aliases = names::all(&backend.handles.node).await;
     let aliases = aliases.map_err(|why| Status::unavailable(format!("quorate: {why}")))?;
     let seated: Vec<NodeId> = seats.iter().map(|seat| seat.node).collect();
     let waiting = table.list(&seated).filter(|member| !member.has_started());
@@ -134,7 +134,7 @@ async fn listed(backend: &Backend, read: Read) -> Listed {
             peer_urls: entry
                 .map_or_else(|| vec![nominal_peer_url(node)], |it| it.peer_urls.clone()),
             client_urls,
-            is_learner: seat == Seat::Learner && !aspires,
+            is_learner: seat == MemberRole::Learner && !aspires,
         });
     }
     members.sort_by_key(|member| member.id);

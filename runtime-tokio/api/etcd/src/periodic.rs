@@ -67,7 +67,7 @@ pub(crate) async fn run(backend: Arc<Backend>) {
         {
             debug!(%error, "cannot look for removed members");
         }
-        backend.metrics.sample_peers(&backend.hosted.node).await;
+        backend.metrics.sample_peers(&backend.handles.node).await;
         sleep(INTERVAL).await;
     }
 }
@@ -92,7 +92,7 @@ async fn dial_listed(backend: &Backend, logged: &mut Option<Arc<Members>>) -> Re
     let table = logged.clone().unwrap_or_default();
     for node in away {
         if let Some(url) = table.of(node).and_then(|it| Url::parse(it.peer_urls.first()?).ok()) {
-            backend.hosted.node.found_at(url.address).await.map_err(|_| stopped())?;
+            backend.handles.node.found_at(url.address).await.map_err(|_| stopped())?;
         }
     }
     Ok(())
@@ -237,7 +237,7 @@ async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Statu
             format!("{} serves etcd clients without checking users: upgrade it", node.short())
         })
     };
-    let mut shown = backend.hosted.etcd.condition.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shown = backend.handles.etcd.condition.lock().unwrap_or_else(PoisonError::into_inner);
     shown.users = users.is_enabled.then_some(users.users.len() as u64);
     shown.problem = problem.or(unstarted);
     Ok(())

@@ -22,13 +22,13 @@ fn key(node: NodeId) -> String {
 }
 
 pub(crate) async fn mark(backend: &Backend, node: NodeId) {
-    if let Err(error) = backend.hosted.node.put(key(node).as_bytes(), b"").await {
+    if let Err(error) = backend.handles.node.put(key(node).as_bytes(), b"").await {
         warn!(node = %node.short(), %error, "the removed member stays in the mesh: use `quorate remove`");
     }
 }
 
 pub(crate) async fn is_marked(backend: &Backend, node: NodeId) -> Result<bool, NodeError> {
-    Ok(backend.hosted.node.get(key(node).as_bytes()).await?.is_some())
+    Ok(backend.handles.node.get(key(node).as_bytes()).await?.is_some())
 }
 
 /// Removes the marked nodes that are not connected, and so cannot leave by themselves. Each is tried once.
@@ -37,7 +37,7 @@ pub(crate) async fn evict(
     seats: &[MemberStatus],
     tried: &mut BTreeSet<NodeId>,
 ) -> Result<(), NodeError> {
-    let node = &backend.hosted.node;
+    let node = &backend.handles.node;
     let mut members = node.quick_status().await?.members;
     members.retain(|it| it.state == State::Active && seats.iter().all(|seat| seat.node != it.node));
     for member in members.iter().map(|it| it.node).filter(|it| *it != backend.me()) {
@@ -55,12 +55,12 @@ pub(crate) async fn evict(
 /// Another node may have the right to do this, so a failure is merely logged.
 pub(crate) async fn remove_from_mesh(backend: &Backend, node: NodeId) {
     // A refusal would appear in the audit log as a failed removal.
-    if matches!(backend.hosted.node.can_remove(node).await, Ok(false)) {
+    if matches!(backend.handles.node.can_remove(node).await, Ok(false)) {
         return;
     }
     let request = Request::Remove { node: node.to_string(), leave: node == backend.me() };
     let (sender, mut replies) = mpsc::channel(2);
-    execute(Arc::new(backend.hosted.clone()), request, sender).await;
+    execute(Arc::new(backend.handles.clone()), request, sender).await;
     if let Some(Reply::Failure(why)) = replies.recv().await {
         info!(node = %node.short(), %why, "this node cannot remove the member from the mesh");
     }

@@ -175,7 +175,7 @@ pub(crate) async fn respond(
     let mut meter = route.as_ref().ok().map(|route| backend.metrics.start(route.grpc));
     meter.iter_mut().for_each(|meter| meter.timeout = timeout_of(&request));
     let result = call(&backend, &client, format, route, request).await;
-    let stats = &backend.hosted.etcd;
+    let stats = &backend.handles.etcd;
     stats.calls.fetch_add(1, Ordering::Relaxed);
     stats.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
     let result = result.and_then(|reply| reply.held(client));

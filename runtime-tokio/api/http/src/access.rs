@@ -18,10 +18,10 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use quorate_core::apps::values::Wrong;
+use quorate_core::apps::values::ValidationError;
 use tracing::{Instrument, Span, info_span};
 
-use super::Front;
+use super::ApiState;
 use super::content::require_complete;
 use super::memory::{Charge, hold_response};
 use super::operation::{MatchedOperation, Permission};
@@ -69,7 +69,11 @@ impl Deref for Caller {
 
 impl Caller {
     /// Authenticates a request.
-    async fn of(state: &Front, ends: &ConnectionInfo, request: &Parts) -> Result<Caller, Problem> {
+    async fn of(
+        state: &ApiState,
+        ends: &ConnectionInfo,
+        request: &Parts,
+    ) -> Result<Caller, Problem> {
         let Some(authorization) = request.headers.get(header::AUTHORIZATION) else {
             return Ok(Caller::default());
         };
@@ -117,14 +121,14 @@ impl Caller {
     }
 
     /// Checks that the caller's token has not been revoked or expired.
-    pub(super) async fn revalidate(&self, state: &Front) -> Result<(), Problem> {
+    pub(super) async fn revalidate(&self, state: &ApiState) -> Result<(), Problem> {
         state.authenticator.revalidate(self).await.map_err(invalid_token)
     }
 
     /// Waits for `answer`, unless the caller's token is revoked or expires meanwhile.
     pub(super) async fn while_valid<T>(
         &self,
-        state: &Front,
+        state: &ApiState,
         answer: impl Future<Output = T>,
     ) -> Result<T, Problem> {
         let mut answer = std::pin::pin!(answer);
@@ -177,7 +181,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
 
 /// Middleware that passes an authorized request to its handler and rejects any other.
 pub(super) async fn check(
-    state: &Front,
+    state: &ApiState,
     operation: Option<MatchedOperation>,
     request: Request,
     next: Next,
@@ -212,7 +216,7 @@ pub(super) async fn check(
         && let Some(operation) = operation
         && let Some(initiator) = initiator()
     {
-        Box::pin(caller.audit_denial(&state.hosted, initiator, operation.operation.id)).await;
+        Box::pin(caller.audit_denial(&state.handles, initiator, operation.operation.id)).await;
     }
     response
 }
@@ -246,13 +250,13 @@ async fn serve(
 
 /// Checks that the request's sender may read everything. Used by the Consul listener, which has no
 /// route table.
-pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<Caller, Problem> {
+pub(super) async fn reads_all(state: &ApiState, parts: &Parts) -> Result<Caller, Problem> {
     let ends = connection_info(parts)?;
     let caller = Caller::of(state, &ends, parts).await?;
     let admitted = caller.admit(Permission::ReadAll, &parts.method);
     if admitted.is_err() {
         let initiator = Initiator::http(ends.peer, None);
-        Box::pin(caller.audit_denial(&state.hosted, initiator, "listServices")).await;
+        Box::pin(caller.audit_denial(&state.handles, initiator, "listServices")).await;
     }
     admitted.map(|()| caller)
 }
@@ -270,7 +274,7 @@ fn connection_info(parts: &Parts) -> Result<ConnectionInfo, Problem> {
 }
 
 async fn admit(
-    state: &Front,
+    state: &ApiState,
     operation: Option<MatchedOperation>,
     parts: &mut Parts,
 ) -> Result<(), Problem> {
@@ -309,7 +313,7 @@ async fn admit(
 
 /// Authenticates the bearer token in an `Authorization` header, and applies the token's rate limit.
 async fn bearer(
-    state: &Front,
+    state: &ApiState,
     authorization: &HeaderValue,
     peer: SocketAddr,
 ) -> Result<access::Caller, Problem> {
@@ -333,7 +337,7 @@ async fn bearer(
 }
 
 /// Returns the response to an application that exceeds its permissions.
-pub(super) fn confined(why: &Wrong) -> Problem {
+pub(super) fn confined(why: &ValidationError) -> Problem {
     forbidden(why.to_string())
 }
 

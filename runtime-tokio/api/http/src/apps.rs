@@ -16,9 +16,9 @@ use super::events::Events;
 use super::extract::{Key, QueryParams, Segment};
 use super::keys::document;
 use super::problem::Problem;
-use super::{Front, documents};
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::deploy::ServiceAsk;
+use super::{ApiState, documents};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
+use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_control::protocol::{Reply, Request};
 
 /// Timeout of each cluster request, in milliseconds.
@@ -40,10 +40,12 @@ impl LogQuery {
         let lines = self.lines.unwrap_or(LOG_LINES);
         let node = self.node;
         request(match self.service {
-            Some(service) => {
-                AppAsk::Service { name, service, ask: ServiceAsk::Logs { lines, node, follow } }
-            }
-            None => AppAsk::Logs { name, lines, node, follow },
+            Some(service) => AppRequest::Service {
+                name,
+                service,
+                ask: StackServiceRequest::Logs { lines, node, follow },
+            },
+            None => AppRequest::Logs { name, lines, node, follow },
         })
     }
 }
@@ -70,18 +72,18 @@ impl WithoutQuery {
 }
 
 pub(super) async fn apply(
-    state: Front,
+    state: ApiState,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<WithoutQuery>,
     body: Body,
 ) -> Answer {
     let definition = definition(&name, body).await?;
-    one(&state, AppAsk::Apply { definition, without: query.paths(), expected: None }).await
+    one(&state, AppRequest::Apply { definition, without: query.paths(), expected: None }).await
 }
 
 /// Returns the new deploy, or else the plan of a dry run, or that nothing has changed.
 pub(super) async fn deploy(
-    state: Front,
+    state: ApiState,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<DeployQuery>,
     QueryParams(without): QueryParams<WithoutQuery>,
@@ -93,7 +95,7 @@ pub(super) async fn deploy(
     origin.commit = commit;
     let definition = definition(&name, body).await?;
     let without = without.paths();
-    one(&state, AppAsk::Deploy { definition, without, origin, expected, dry_run }).await
+    one(&state, AppRequest::Deploy { definition, without, origin, expected, dry_run }).await
 }
 
 /// Reads the definition in the body: either bare, or wrapped as `app show` returns it.
@@ -114,13 +116,13 @@ async fn definition(name: &Name, body: Body) -> Result<Box<Definition>, Problem>
 }
 
 /// Returns the owner of a key in a ring.
-pub(super) async fn owner(state: Front, Segment(name): Segment<Name>, key: Key) -> Answer {
-    one(&state, AppAsk::Owner { name, key: key.blob() }).await
+pub(super) async fn owner(state: ApiState, Segment(name): Segment<Name>, key: Key) -> Answer {
+    one(&state, AppRequest::Owner { name, key: key.blob() }).await
 }
 
 /// Returns a program's output as text, or as documents if `Accept` prefers JSON.
 pub(super) async fn logs(
-    state: Front,
+    state: ApiState,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<LogQuery>,
     headers: HeaderMap,
@@ -140,7 +142,7 @@ pub(super) async fn logs(
 
 /// Streams a program's output as server-sent events.
 pub(super) async fn follow_logs(
-    state: Front,
+    state: ApiState,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<LogQuery>,
     caller: Caller,
@@ -149,10 +151,10 @@ pub(super) async fn follow_logs(
     Events::relay(state, caller, query.request(name, true), is_output).await
 }
 
-pub(super) fn request(ask: AppAsk) -> Request {
+pub(super) fn request(ask: AppRequest) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 
-async fn one(state: &Front, ask: AppAsk) -> Answer {
+async fn one(state: &ApiState, ask: AppRequest) -> Answer {
     Ok(Json(documents(&state.run_request(request(ask)).await?).pop().into()))
 }

@@ -15,7 +15,9 @@ use quorate_control::backup::save::{Saver, defect};
 use quorate_control::backup::stage;
 use quorate_control::execute::execute;
 use quorate_control::handles::REPLY_QUEUE;
-use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
+use quorate_control::protocol::backup::{
+    BackupAnswer, BackupRequest, RestoreOptions, RestoreScope,
+};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::task;
@@ -28,7 +30,7 @@ use tracing::{Instrument, warn};
 
 use super::extract::{QueryParams, Segment};
 use super::problem::Problem;
-use super::{Front, documents};
+use super::{ApiState, documents};
 
 /// Maximum number of download pieces queued for the client.
 const WAITING_PIECES: usize = 8;
@@ -36,12 +38,12 @@ const WAITING_PIECES: usize = 8;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the scheduled backup now.
-pub(super) async fn run(state: Front) -> Result<Response, Problem> {
-    answer(&state, BackupAsk::Run).await
+pub(super) async fn run(state: ApiState) -> Result<Response, Problem> {
+    answer(&state, BackupRequest::Run).await
 }
 
 /// Returns the reply to a request. A backup that it has created must be complete.
-async fn answer(state: &Front, ask: BackupAsk) -> Result<Response, Problem> {
+async fn answer(state: &ApiState, ask: BackupRequest) -> Result<Response, Problem> {
     let replies = state.run_request(Request::Backup { ask }).await?;
     if let Some(Reply::Backup(BackupAnswer::Created(created))) = replies.last()
         && let Some(defect) = defect(created)
@@ -66,10 +68,10 @@ impl Write for BodyWriter {
 
 /// Streams a backup. If the backup fails or is incomplete, the transfer is aborted so that the
 /// client reports an error.
-pub(super) async fn download(state: Front) -> Result<Response, Problem> {
+pub(super) async fn download(state: ApiState) -> Result<Response, Problem> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
     let export =
-        execute(Arc::clone(&state.hosted), Request::Backup { ask: BackupAsk::Export }, sender);
+        execute(Arc::clone(&state.handles), Request::Backup { ask: BackupRequest::Export }, sender);
     let export = AbortOnDropHandle::new(task::spawn(export.in_current_span()));
     let (body, pieces) = mpsc::channel(WAITING_PIECES);
     let mut saver =
@@ -91,7 +93,7 @@ pub(super) async fn download(state: Front) -> Result<Response, Problem> {
         if let Some(defect) = defect(&created) {
             return Err(Failure::failed(defect));
         }
-        state.run_request(Request::Backup { ask: BackupAsk::Record((&created).into()) }).await
+        state.run_request(Request::Backup { ask: BackupRequest::Record((&created).into()) }).await
     };
     let task = AbortOnDropHandle::new(task::spawn(async move {
         if let Err(failure) = save.await {
@@ -122,7 +124,7 @@ pub(super) struct RestoreQuery {
 
 /// Restores the backup in the request body.
 pub(super) async fn restore(
-    state: Front,
+    state: ApiState,
     QueryParams(query): QueryParams<RestoreQuery>,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -138,8 +140,8 @@ pub(super) async fn restore(
         }
     };
     let (mut staged, mut pieces) =
-        (stage::create_file(&state.hosted.data)?, body.into_data_stream());
-    let _held = stage::hold(&state.hosted, &staged)?;
+        (stage::create_file(&state.handles.data)?, body.into_data_stream());
+    let _held = stage::hold(&state.handles, &staged)?;
     let cut_short = || Problem::usage("the request body is incomplete");
     while let Some(piece) = timeout(STALL_TIMEOUT, pieces.next()).await.map_err(|_| cut_short())? {
         let piece = piece.map_err(|_| cut_short())?;
@@ -148,16 +150,16 @@ pub(super) async fn restore(
         staged = written.map_err(|error| Failure::storage(error.to_string()))?;
     }
     let options = RestoreOptions { scope, overwrite, stopped, allow_incomplete, min_revision: 0 };
-    let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
+    let request = BackupRequest::Restore { file: stage::name_of(&staged), options };
     let replies = state.run_request(Request::Backup { ask: request }).await?;
     Ok(Json(documents(&replies[replies.len().saturating_sub(1)..]).pop()).into_response())
 }
 
 pub(super) async fn snapshot(
-    state: Front,
+    state: ApiState,
     Segment(app): Segment<Name>,
 ) -> Result<Response, Problem> {
-    answer(&state, BackupAsk::CreateSnapshot { app }).await
+    answer(&state, BackupRequest::CreateSnapshot { app }).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -168,13 +170,13 @@ pub(super) struct ExportQuery {
 
 /// Streams a database. If its source fails or it is corrupt, the transfer is aborted.
 pub(super) async fn export(
-    state: Front,
+    state: ApiState,
     Segment(app): Segment<Name>,
     QueryParams(ExportQuery { database, id }): QueryParams<ExportQuery>,
 ) -> Result<Response, Problem> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let request = Request::Backup { ask: BackupAsk::ExportDatabase { app, database, id } };
-    let export = execute(Arc::clone(&state.hosted), request, sender).in_current_span();
+    let request = Request::Backup { ask: BackupRequest::ExportDatabase { app, database, id } };
+    let export = execute(Arc::clone(&state.handles), request, sender).in_current_span();
     let task = AbortOnDropHandle::new(task::spawn(export));
     let first = loop {
         match replies.recv().await {

@@ -15,7 +15,7 @@ use quorate_runtime_tokio::node::blobs::Download;
 use quorate_runtime_tokio::node::content::ContentError;
 use quorate_runtime_tokio::node::content::blob_store::Pin;
 
-use super::Front;
+use super::ApiState;
 use super::problem::Problem;
 use super::tags::matches_tag;
 use quorate_control::failures::node_failure;
@@ -26,7 +26,10 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads a request body as a value. A body too large for an entry is stored as a blob: the result
 /// is then a reference to it, and a pin that keeps it on disk.
-pub(super) async fn read_value(state: &Front, body: Body) -> Result<(Blob, Option<Pin>), Problem> {
+pub(super) async fn read_value(
+    state: &ApiState,
+    body: Body,
+) -> Result<(Blob, Option<Pin>), Problem> {
     // Reject an oversized `Content-Length` before the client sends the body.
     let announced = body.size_hint().lower();
     if announced > MAX_CONTENT_BYTES {
@@ -42,7 +45,7 @@ pub(super) async fn read_value(state: &Front, body: Body) -> Result<(Blob, Optio
             None => return Ok((Blob(value), None)),
         }
     }
-    let mut upload = state.hosted.node.upload().await?;
+    let mut upload = state.handles.node.upload().await?;
     let mut piece = Some(Bytes::from(value));
     while let Some(now) = piece {
         upload.write(now).await.map_err(failed)?;

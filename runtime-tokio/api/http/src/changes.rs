@@ -10,7 +10,7 @@ use quorate_runtime_tokio::task;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::Front;
+use super::ApiState;
 use super::events::{Disconnected, Events, KEEP_ALIVE_INTERVAL, WatchTarget, last_id, unknown_id};
 use super::problem::Problem;
 use quorate_control::protocol::Reply;
@@ -25,13 +25,13 @@ const START_OVER: &str = "AAAAAAAA";
 /// changes since that event instead. A `reset` event means that those changes are no longer known,
 /// and that a full listing follows.
 pub(super) async fn watch(
-    state: Front,
+    state: ApiState,
     watched: WatchTarget,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
-    quorate_control::execute::check_complete(&state.hosted.node).await?;
-    let reader = state.hosted.node.read_on(watched.pattern.clone(), from).await?;
+    quorate_control::execute::check_complete(&state.handles.node).await?;
+    let reader = state.handles.node.read_on(watched.pattern.clone(), from).await?;
     let (events, response) = Events::open(state, watched.caller.clone());
     drop(task::spawn(stream_updates(reader, watched, events)));
     Ok(response)

@@ -20,7 +20,7 @@ use super::keys::{parse, read_body};
 use super::memory::MAX_DOCUMENT_BYTES;
 use super::operation::{Input, MatchedOperation, Permission, Replies};
 use super::problem::Problem;
-use super::{Front, documents, lists, registry};
+use super::{ApiState, documents, lists, registry};
 
 impl Input {
     /// Parses the path's parameter.
@@ -47,7 +47,7 @@ struct Consent {
 }
 
 pub(super) async fn run(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     request: HttpRequest,
 ) -> Result<Response, Problem> {

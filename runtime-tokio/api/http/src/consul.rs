@@ -22,7 +22,7 @@ use serde_json::{Value as Document, json};
 use super::extract::LastSegment;
 use super::memory::hold_response;
 use super::problem::Problem;
-use super::{Front, access, router};
+use super::{ApiState, access, router};
 use crate::routing::get;
 use query::{DATACENTER, Leaderless, Query};
 use quorate_control::names::{self, Member};
@@ -34,7 +34,7 @@ const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 type Names = BTreeMap<String, String>;
 
 /// Returns the router for all Consul endpoints.
-pub(super) fn router(state: Front) -> Router {
+pub(super) fn router(state: ApiState) -> Router {
     Router::new()
         .route("/v1/agent/self", get(agent))
         .route("/v1/catalog/datacenters", get(async || Json(json!([DATACENTER]))))
@@ -50,7 +50,7 @@ pub(super) fn router(state: Front) -> Router {
         .route("/v1/status/peers", get(peers))
         .fallback(async || unsupported(StatusCode::NOT_FOUND))
         .method_not_allowed_fallback(async || unsupported(StatusCode::METHOD_NOT_ALLOWED))
-        .layer(Extension(Leaderless::follow(state.hosted.node.cluster())))
+        .layer(Extension(Leaderless::follow(state.handles.node.cluster())))
         .layer(middleware::from_fn_with_state(state.clone(), authenticate))
         .with_state(state)
 }
@@ -63,7 +63,7 @@ fn unsupported(status: StatusCode) -> Problem {
 }
 
 /// Middleware that admits only callers that may read everything.
-async fn authenticate(State(state): State<Front>, mut request: Request, next: Next) -> Response {
+async fn authenticate(State(state): State<ApiState>, mut request: Request, next: Next) -> Response {
     let token = request.headers_mut().remove(TOKEN);
     let token =
         token.as_ref().and_then(|token| token.to_str().ok()).filter(|token| !token.is_empty());
@@ -84,8 +84,8 @@ async fn authenticate(State(state): State<Front>, mut request: Request, next: Ne
 }
 
 /// Describes this node as a Consul agent.
-async fn agent(State(state): State<Front>) -> Result<Json<Document>, Problem> {
-    let node = &state.hosted.node;
+async fn agent(State(state): State<ApiState>) -> Result<Json<Document>, Problem> {
+    let node = &state.handles.node;
     let (id, names) = (node.id().to_string(), names::all(node).await?);
     let name = names.get(&id).unwrap_or(&id);
     let address = node.address().map(host_of);
@@ -100,15 +100,15 @@ async fn agent(State(state): State<Front>) -> Result<Json<Document>, Problem> {
 }
 
 /// Returns the leader's address, or an empty string if there is no leader.
-async fn leader(State(state): State<Front>) -> Result<Json<String>, Problem> {
-    let members = names::members(&state.hosted.node).await?;
+async fn leader(State(state): State<ApiState>) -> Result<Json<String>, Problem> {
+    let members = names::members(&state.handles.node).await?;
     let leader = members.into_iter().find(|member| member.is_leader);
     Ok(Json(leader.map_or_default(|leader| leader.address.unwrap_or(leader.id))))
 }
 
 /// Returns the voters' addresses.
-async fn peers(State(state): State<Front>) -> Result<Json<Vec<String>>, Problem> {
-    let members = names::members(&state.hosted.node).await?;
+async fn peers(State(state): State<ApiState>) -> Result<Json<Vec<String>>, Problem> {
+    let members = names::members(&state.handles.node).await?;
     let voters = members.into_iter().filter(|member| member.votes);
     Ok(Json(voters.map(|voter| voter.address.unwrap_or(voter.id)).collect()))
 }
@@ -118,14 +118,14 @@ async fn nodes(query: Query) -> Result<Response, Problem> {
     if query.parameters.filter != Filter::default() {
         return Err(Problem::usage("`filter` selects services, not nodes: filter the result"));
     }
-    let members = names::members(&query.front.hosted.node).await?;
+    let members = names::members(&query.api.handles.node).await?;
     let visible = || members.iter().filter(|_| !query.parameters.by_node_meta);
     query.respond(None, |_| visible().map(member_document).collect()).await
 }
 
 /// Returns a member with its service instances, or `null` if it is unknown.
 async fn one_node(query: Query, LastSegment(wanted): LastSegment) -> Result<Response, Problem> {
-    let members = names::members(&query.front.hosted.node).await?;
+    let members = names::members(&query.api.handles.node).await?;
     let is_it = |member: &&Member| is_named(&member.id, member.name.as_ref(), &wanted);
     let render = |catalog: &Catalog| {
         let Some(member) = members.iter().find(is_it) else { return Document::Null };
@@ -221,7 +221,7 @@ async fn list(
     service: Option<String>,
     render: impl Fn(&Found<'_>, &Catalog, &Names) -> Option<Document>,
 ) -> Result<Response, Problem> {
-    let names = names::all(&query.front.hosted.node).await?;
+    let names = names::all(&query.api.handles.node).await?;
     // Consul ignores the case of service names. An invalid name has no instances.
     let service = service.map(|name| name.to_ascii_lowercase().parse::<Name>());
     let is_valid = !matches!(service, Some(Err(_)));

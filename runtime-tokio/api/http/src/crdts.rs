@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::Front;
+use super::ApiState;
 use super::access::Caller;
 use super::extract::Key;
 use super::keys::{change, document, get, write};
@@ -36,7 +36,7 @@ pub(super) struct Members {
 
 /// Adds to a counter or sets it, and responds with its new value.
 pub(super) async fn count(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     key: Key,
     mut headers: HeaderMap,
@@ -59,7 +59,7 @@ pub(super) async fn count(
 
 /// Adds members to a set and removes others.
 pub(super) async fn members(
-    state: Front,
+    state: ApiState,
     key: Key,
     headers: HeaderMap,
     body: Body,
@@ -84,7 +84,7 @@ pub(super) struct Batch {
 }
 
 pub(super) async fn batch(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     headers: HeaderMap,
     body: Body,
@@ -95,5 +95,5 @@ pub(super) async fn batch(
     let Batch { changes } = document(body).await?;
     changes.iter().try_for_each(|change| caller.check_key(&change.key().0))?;
     changes.iter().for_each(|change| caller.written().note(&change.key().0));
-    Ok(Json(writing::change(&state.hosted, Request::Batch { changes }, None).await?))
+    Ok(Json(writing::change(&state.handles, Request::Batch { changes }, None).await?))
 }

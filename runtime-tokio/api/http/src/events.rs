@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use super::Front;
+use super::ApiState;
 use super::access::Caller;
 use super::extract::{QueryParams, bytes};
 use super::problem::Problem;
@@ -108,7 +108,7 @@ pub(super) fn unknown_id() -> Problem {
 #[derive(Debug)]
 pub(super) struct Events {
     give: mpsc::Sender<(Event, Option<Reservation>)>,
-    front: Front,
+    api: ApiState,
     caller: Caller,
 }
 
@@ -118,7 +118,7 @@ pub(super) struct Disconnected;
 
 impl Events {
     /// Opens an event stream. Returns its sender and the HTTP response that carries it.
-    pub(super) fn open(state: Front, caller: Caller) -> (Events, Response) {
+    pub(super) fn open(state: ApiState, caller: Caller) -> (Events, Response) {
         let (sender, mut receiver) = mpsc::channel(QUEUE);
         // The connection asks for the next event when it has sent the last one.
         let mut sending = None;
@@ -134,19 +134,19 @@ impl Events {
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(BUFFERING, HeaderValue::from_static("no"));
-        (Events { give: sender, front: state, caller }, response)
+        (Events { give: sender, api: state, caller }, response)
     }
 
     /// Executes a request and streams its replies, until one is not an event. The client then starts
     /// over. A failure before the first reply becomes an error response.
     pub(super) async fn relay(
-        state: Front,
+        state: ApiState,
         caller: Caller,
         request: Request,
         is_event: fn(&Reply) -> bool,
     ) -> Result<Response, Problem> {
         let (sender, mut replies) = mpsc::channel(QUEUE);
-        let work = task::spawn(execute(Arc::clone(&state.hosted), request, sender));
+        let work = task::spawn(execute(Arc::clone(&state.handles), request, sender));
         let work = AbortOnDropHandle::new(work);
         let mut next = match replies.recv().await {
             Some(Reply::Failure(failure)) => return Err(failure.into()),
@@ -201,7 +201,7 @@ impl Events {
     /// Waits until the client disconnects, or its token ends.
     pub(super) async fn closed(&self) {
         // Either result ends the stream, and the client's next request gets the reason.
-        let _ = self.caller.while_valid(&self.front, self.give.closed()).await;
+        let _ = self.caller.while_valid(&self.api, self.give.closed()).await;
     }
 
     async fn send(
@@ -211,7 +211,7 @@ impl Events {
         reservation: Option<Reservation>,
     ) -> Result<(), Disconnected> {
         // End the stream if the caller's token has been revoked or has expired.
-        self.caller.revalidate(&self.front).await.map_err(|_| Disconnected)?;
+        self.caller.revalidate(&self.api).await.map_err(|_| Disconnected)?;
         let event = match id {
             Some(id) => event.id(id),
             None => event,

@@ -15,7 +15,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::Front;
+use super::ApiState;
 use super::access::Caller;
 use super::problem::Problem;
 use quorate_control::protocol::{Blob, unhex};
@@ -68,10 +68,10 @@ struct PrefixQuery {
     prefix_hex: Option<String>,
 }
 
-impl FromRequestParts<Front> for Front {
+impl FromRequestParts<ApiState> for ApiState {
     type Rejection = Infallible;
 
-    async fn from_request_parts(_: &mut Parts, state: &Front) -> Result<Front, Infallible> {
+    async fn from_request_parts(_: &mut Parts, state: &ApiState) -> Result<ApiState, Infallible> {
         Ok(state.clone())
     }
 }

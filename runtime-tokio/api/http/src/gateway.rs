@@ -11,7 +11,7 @@ use axum::response::Response;
 use quorate_core::apps::service::backoff::Backoff;
 use quorate_core::apps::values::{Name, Span};
 
-use super::Front;
+use super::ApiState;
 use super::access::{Caller, confined};
 use super::calls::{Call, CallError};
 use super::keys::read_body;
@@ -42,7 +42,7 @@ const MAX_BODY_BYTES: usize = 8 << 20;
 
 /// Proxies a request to a service.
 pub(super) async fn call(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     OriginalUri(uri): OriginalUri,
     method: Method,
@@ -76,7 +76,7 @@ pub(super) async fn call(
     };
     let backoff = take_backoff(&mut headers)?;
     // Fail early with a clear error if the node is not in a cluster.
-    drop(known(&state.hosted).await?);
+    drop(known(&state.handles).await?);
     let mut request = Request::new(read_body(body, MAX_BODY_BYTES).await?);
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, path, headers);
     request.extensions_mut().insert(backoff);

@@ -14,23 +14,23 @@ use quorate_core::membership::State as Standing;
 use quorate_runtime_tokio::node::cluster::SuspensionState;
 use quorate_runtime_tokio::node::status::Status;
 
-use super::Front;
+use super::ApiState;
 
 /// Longer than an election, and shorter than the default timeout of a Kubernetes probe.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Reports whether the process is responsive. Deliberately ignores quorum, disk space and peers:
 /// restarting a node for those reasons would only remove one more node.
-pub(super) async fn livez(state: Front) -> Response {
-    match state.hosted.node.metrics().await {
+pub(super) async fn livez(state: ApiState) -> Response {
+    match state.handles.node.metrics().await {
         Ok(_) => "ok\n".into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
     }
 }
 
 /// Returns whether the registry, if there is one, can be used, and the finding.
-async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
-    if let Some(external) = shared.hosted.node.cluster().external() {
+async fn quorum(shared: &ApiState, status: &Status) -> (bool, String) {
+    if let Some(external) = shared.handles.node.cluster().external() {
         return match external.report.problem {
             None => (true, "the registry is in etcd, which answers".into()),
             Some(_) => {
@@ -41,7 +41,7 @@ async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
     let (voters, reached) = status.voters;
     let (has_quorum, reachable) =
         (2 * reached > voters, format!("{reached} of {voters} voters are reachable"));
-    if has_quorum && status.in_cluster && !has_leader(&shared.hosted, LEADER_TIMEOUT).await {
+    if has_quorum && status.in_cluster && !has_leader(&shared.handles, LEADER_TIMEOUT).await {
         return (false, reachable + ", but no leader answers: see quorate doctor");
     }
     (has_quorum || !status.in_cluster, reachable)
@@ -49,23 +49,23 @@ async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
 
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
 /// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
-pub(super) async fn readyz(shared: Front, RawQuery(query): RawQuery) -> Response {
+pub(super) async fn readyz(shared: ApiState, RawQuery(query): RawQuery) -> Response {
     let readiness = Box::pin(readiness(shared.clone(), query));
-    stores::unless_disk_stalls(&shared.hosted, readiness).await.unwrap_or_else(|_| {
+    stores::unless_disk_stalls(&shared.handles, readiness).await.unwrap_or_else(|_| {
         let text = "[-] log: the disk does not answer\nnot ready\n";
         (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
     })
 }
 
-async fn readiness(shared: Front, query: Option<String>) -> Response {
-    let status = match shared.hosted.node.quick_status().await {
+async fn readiness(shared: ApiState, query: Option<String>) -> Response {
+    let status = match shared.handles.node.quick_status().await {
         Ok(status) => status,
         Err(error) => {
             return (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response();
         }
     };
     let (quorum, reachable) = quorum(&shared, &status).await;
-    let me = shared.hosted.node.id();
+    let me = shared.handles.node.id();
     let own = status.members.iter().find(|member| member.node == me);
     let removed = own.is_some_and(|own| matches!(own.state, Standing::Removed));
     let membership =
@@ -80,8 +80,8 @@ async fn readiness(shared: Front, query: Option<String>) -> Response {
     // A node that may never have been in a cluster is suspended too, but has no registry to serve.
     let is_member = status.in_cluster
         || status.stands_aside.is_some()
-            && quorate_runtime_tokio::node::data_dir::has_lost_journal(&shared.hosted.data)
-        || shared.hosted.joining.as_ref().is_some_and(|joining| joining.expects_cluster());
+            && quorate_runtime_tokio::node::data_dir::has_lost_journal(&shared.handles.data)
+        || shared.handles.joining.as_ref().is_some_and(|joining| joining.expects_cluster());
     if status.stands_aside.is_some_and(|state| is_member || state == SuspensionState::Member) {
         let why = "this member is suspended, since its disk may be old: see quorate doctor";
         checks.push(("journal", false, why.to_owned()));
@@ -92,19 +92,19 @@ async fn readiness(shared: Front, query: Option<String>) -> Response {
             "this node has left its cluster: see quorate doctor".into(),
         ));
     }
-    if let Some(joining) = &shared.hosted.joining
+    if let Some(joining) = &shared.handles.joining
         && joining.progress().is_some()
     {
         checks.push(("join", false, "this node is still joining: see quorate doctor".to_owned()));
     }
-    if quorate_control::backup::is_restoring(&shared.hosted) {
+    if quorate_control::backup::is_restoring(&shared.handles) {
         checks.push(("restore", false, "a restore is unfinished: see quorate doctor".to_owned()));
     }
     // A halted member stays connected, so the voter count does not reveal it.
-    if let Ok(Some(halt)) = shared.hosted.node.cluster().halted().await {
+    if let Ok(Some(halt)) = shared.handles.node.cluster().halted().await {
         checks.push(("cluster", false, format!("halted: {halt}")));
     }
-    if quorate_control::cluster::split::describe(&shared.hosted).await.is_some() {
+    if quorate_control::cluster::split::describe(&shared.handles).await.is_some() {
         checks.push(("split", false, "the cluster has split: see quorate doctor".to_owned()));
     }
     if shared.stopping.is_cancelled() {
@@ -128,8 +128,8 @@ async fn readiness(shared: Front, query: Option<String>) -> Response {
 
 /// Returns whether every store that should accept writes does. The text names only causes, not
 /// stores, because the probe is unauthenticated.
-async fn writes(state: &Front) -> (bool, String) {
-    let Ok(stores) = stores::writability(&state.hosted).await else {
+async fn writes(state: &ApiState) -> (bool, String) {
+    let Ok(stores) = stores::writability(&state.handles).await else {
         return (false, "the stores cannot be listed: see quorate doctor".to_owned());
     };
     let causes = stores.iter().filter_map(|(_, writability)| match writability {

@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Front;
+use super::ApiState;
 use super::blobs::{self, RequestedRange};
 use super::content::wants_document;
 use super::extract::{Key, Prefix, QueryParams, bytes};
@@ -40,8 +40,12 @@ const KIND: HeaderName = HeaderName::from_static("quorate-type");
 const CONFLICT: HeaderName = HeaderName::from_static("quorate-conflict");
 /// Returns a key's raw value or, with `Accept: application/json`, the document that `--json`
 /// prints.
-pub(super) async fn get(state: Front, key: Key, headers: HeaderMap) -> Result<Response, Problem> {
-    let node = &state.hosted.node;
+pub(super) async fn get(
+    state: ApiState,
+    key: Key,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let node = &state.handles.node;
     loop {
         let snapshot = node.snapshot().await?;
         let tag = tag_in(&snapshot.stands_at(&key.0));
@@ -69,12 +73,12 @@ pub(super) async fn get(state: Front, key: Key, headers: HeaderMap) -> Result<Re
 /// Responds with a key's value. For a register, honours `Range` and fetches blobs from peers if
 /// necessary.
 async fn value(
-    state: &Front,
+    state: &ApiState,
     headers: &HeaderMap,
     tag: Option<&str>,
     item: Item,
 ) -> Result<Response, Problem> {
-    let node = &state.hosted.node;
+    let node = &state.handles.node;
     let whole = node.download(&item, 0..u64::MAX);
     let Some(whole) = whole.filter(|it| it.is_long() || headers.contains_key(header::RANGE)) else {
         return Ok(plain(item));
@@ -114,7 +118,7 @@ pub(super) fn stored(bytes: Bytes) -> Response {
 
 /// Stores the request body at a key. For a counter, the body is the new number.
 pub(super) async fn put(
-    state: Front,
+    state: ApiState,
     key: Key,
     headers: HeaderMap,
     body: Body,
@@ -125,7 +129,7 @@ pub(super) async fn put(
 
 /// Deletes a key.
 pub(super) async fn delete(
-    state: Front,
+    state: ApiState,
     key: Key,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -136,12 +140,12 @@ pub(super) async fn delete(
 /// tag covers only the result of this change, not concurrent writes from other nodes, which the
 /// client has not seen.
 pub(super) async fn change(
-    state: &Front,
+    state: &ApiState,
     key: &Key,
     headers: &HeaderMap,
     request: Request,
 ) -> Result<Response, Problem> {
-    let node = &state.hosted.node;
+    let node = &state.handles.node;
     node.caught_up().await?;
     let puts = matches!(request, Request::Put { .. });
     // `join` polls its first future first, so the heads are read before the write.
@@ -165,22 +169,22 @@ pub(super) async fn change(
 /// Applies a change to `key` without building a response. Changes nothing if the preconditions in
 /// the headers fail.
 pub(super) async fn write(
-    state: &Front,
+    state: &ApiState,
     key: &Key,
     headers: &HeaderMap,
     request: Request,
 ) -> Result<WrittenDoc, Problem> {
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH];
-    let hosted = &state.hosted;
+    let handles = &state.handles;
     if !conditions.iter().any(|name| headers.contains_key(name)) {
-        return Ok(writing::change(hosted, request, None).await?);
+        return Ok(writing::change(handles, request, None).await?);
     }
     loop {
-        let seen = hosted.node.stands_at(&key.0).await?;
+        let seen = handles.node.stands_at(&key.0).await?;
         check_preconditions(headers, tag_in(&seen).as_deref())?;
-        let done = writing::change(hosted, request.clone(), Some((&key.0, &seen.heads))).await;
+        let done = writing::change(handles, request.clone(), Some((&key.0, &seen.heads))).await;
         if done.is_err()
-            && hosted.node.stands_at(&key.0).await.is_ok_and(|now| now.heads != seen.heads)
+            && handles.node.stands_at(&key.0).await.is_ok_and(|now| now.heads != seen.heads)
         {
             // The key was written concurrently, so evaluate the preconditions against its new
             // state.
@@ -251,14 +255,14 @@ pub(super) struct KeyPage {
 
 /// Lists keys and their values in key order, one page at a time.
 pub(super) async fn list(
-    state: Front,
+    state: ApiState,
     prefix: Prefix,
     QueryParams(part): QueryParams<PageQuery>,
 ) -> Result<Response, Problem> {
     let mut after = bytes("after", part.after, part.after_hex)?;
     let limit = part.limit.map_or(PAGE, |limit| limit.get().min(PAGE));
-    check_complete(&state.hosted.node).await?;
-    let snapshot = state.hosted.node.snapshot().await?;
+    check_complete(&state.handles.node).await?;
+    let snapshot = state.handles.node.snapshot().await?;
     let keys = Keys { prefix: prefix.0.clone(), from: None, to: None };
     let (mut items, mut more, mut size) = (Vec::new(), true, 0);
     let mut reservation = Reservation::new(true);

@@ -87,7 +87,7 @@ use quorate_app_host::Apps;
 use quorate_control::access::Authenticator;
 use quorate_control::date::now_ms;
 use quorate_control::execute::execute;
-use quorate_control::handles::{Hosted, REPLY_QUEUE};
+use quorate_control::handles::{NodeHandles, REPLY_QUEUE};
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_runtime_tokio::node::stores::FIRST;
@@ -102,12 +102,12 @@ pub use tls::Certificate;
 
 /// A handle to the state shared by all HTTP handlers of one store. Clones share the state.
 #[derive(Clone, Debug)]
-pub struct Front(Arc<Shared>);
+pub struct ApiState(Arc<Shared>);
 
-/// The shared state behind a [`Front`].
+/// The shared state behind a [`ApiState`].
 #[derive(Debug)]
 pub struct Shared {
-    hosted: Arc<Hosted>,
+    handles: Arc<NodeHandles>,
     /// The store's name.
     store: String,
     authenticator: Authenticator,
@@ -119,7 +119,7 @@ pub struct Shared {
     stopping: CancellationToken,
 }
 
-impl Deref for Front {
+impl Deref for ApiState {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
@@ -127,21 +127,21 @@ impl Deref for Front {
     }
 }
 
-impl Front {
-    fn new(hosted: Hosted) -> Front {
-        let (apps, owner) = (hosted.apps.clone(), hosted.owner.clone());
-        Front::of(hosted, FIRST, apps, owner)
+impl ApiState {
+    fn new(handles: NodeHandles) -> ApiState {
+        let (apps, owner) = (handles.apps.clone(), handles.owner.clone());
+        ApiState::of(handles, FIRST, apps, owner)
     }
 
     /// Creates the handler state for the store named `store`.
-    fn of(hosted: Hosted, store: &str, apps: Option<Apps>, owner: Option<Owner>) -> Front {
-        let services = hosted.services.as_ref();
+    fn of(handles: NodeHandles, store: &str, apps: Option<Apps>, owner: Option<Owner>) -> ApiState {
+        let services = handles.services.as_ref();
         let calls = services.map(|services| {
-            Calls::new(hosted.node.clone(), services.known()).with_zones(services.clone())
+            Calls::new(handles.node.clone(), services.known()).with_zones(services.clone())
         });
-        Front(Arc::new(Shared {
-            authenticator: Authenticator::new(hosted.node.clone(), apps).with_owner(owner),
-            hosted: Arc::new(hosted),
+        ApiState(Arc::new(Shared {
+            authenticator: Authenticator::new(handles.node.clone(), apps).with_owner(owner),
+            handles: Arc::new(handles),
             store: store.to_owned(),
             measured: RequestStats::default(),
             calls,
@@ -171,7 +171,7 @@ impl Front {
             Ok(())
         };
         let ((), gathered) =
-            tokio::join!(execute(Arc::clone(&self.hosted), request, sender), gather);
+            tokio::join!(execute(Arc::clone(&self.handles), request, sender), gather);
         (replies, gathered)
     }
 }

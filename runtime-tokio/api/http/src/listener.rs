@@ -28,10 +28,10 @@ use super::half_close::{HangupStream, Waiting};
 use super::problem::Problem;
 use super::store_routers::StoreRouters;
 use super::tls::{Certificate, Tls};
-use super::{Front, consul, router};
+use super::{ApiState, consul, router};
 use quorate_control::access::connections::{Connection, Connections};
 use quorate_control::access::log_handshake_failure;
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};
 use quorate_runtime_tokio::net::with_backlog;
@@ -76,26 +76,29 @@ pub struct Door {
 }
 
 impl Door {
-    /// Starts serving the HTTP API for `hosted`, also to the pages of `origins`. Returns `None` if
+    /// Starts serving the HTTP API for `handles`, also to the pages of `origins`. Returns `None` if
     /// the address cannot be bound and was not configured explicitly.
     pub async fn open(
         listen: Listen,
         origins: &Origins,
-        hosted: Hosted,
+        handles: NodeHandles,
     ) -> Result<Option<Door>, Failure> {
-        let (branches, cors) = (Arc::new(StoreRouters::new(&hosted)), origins.layer());
-        let owner = hosted.owner.clone();
-        let front = Front::new(hosted);
-        let stopping = front.stopping.clone();
-        let routers = Routers { first: router::router(front), branches, tls: None, cors };
+        let (branches, cors) = (Arc::new(StoreRouters::new(&handles)), origins.layer());
+        let owner = handles.owner.clone();
+        let api = ApiState::new(handles);
+        let stopping = api.stopping.clone();
+        let routers = Routers { first: router::router(api), branches, tls: None, cors };
         let door = Door::open_for(listen, routers, owner).await?;
         Ok(door.map(|door| Door { stopping, ..door }))
     }
 
-    /// Starts serving the Consul-compatible API for the service catalogue of `hosted`.
-    pub async fn open_for_consul(address: String, hosted: Hosted) -> Result<Option<Door>, Failure> {
+    /// Starts serving the Consul-compatible API for the service catalogue of `handles`.
+    pub async fn open_for_consul(
+        address: String,
+        handles: NodeHandles,
+    ) -> Result<Option<Door>, Failure> {
         let listen = Listen { address, asked_for: true, certificate: None };
-        let (first, branches) = (consul::router(Front::new(hosted)), Arc::default());
+        let (first, branches) = (consul::router(ApiState::new(handles)), Arc::default());
         Door::open_for(listen, Routers { first, branches, tls: None, cors: None }, None).await
     }
 

@@ -13,7 +13,7 @@ use quorate_control::execute::{Executing, execute};
 use quorate_control::protocol::{Reply, Request};
 use tokio::sync::mpsc;
 
-use super::Front;
+use super::ApiState;
 use super::problem::Problem;
 
 /// A response is streamed once it exceeds this many bytes. A later failure can only cut it off.
@@ -32,11 +32,11 @@ struct Elements {
 }
 
 /// Executes `request`, and responds with its replies.
-pub(super) async fn respond(state: &Front, request: Request) -> Result<Response, Problem> {
+pub(super) async fn respond(state: &ApiState, request: Request) -> Result<Response, Problem> {
     let (sender, replies) = mpsc::channel(1);
     let mut elements = Elements {
         is_report: matches!(request, Request::Doctor { .. }),
-        work: Some(execute(Arc::clone(&state.hosted), request, sender)),
+        work: Some(execute(Arc::clone(&state.handles), request, sender)),
         replies,
         count: 0,
         has_ended: false,

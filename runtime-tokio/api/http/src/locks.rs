@@ -17,14 +17,14 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::Front;
+use super::ApiState;
 use super::access::Caller;
 use super::extract::{Key, LastSegment, QueryParams};
 use super::half_close::Waiting;
 use super::keys::document;
 use super::problem::Problem;
 use super::registry::{authorized_request, json_response, note_owner};
-use quorate_control::protocol::cluster::{Answer, Ask};
+use quorate_control::protocol::cluster::{Answer, ClusterRequest};
 use quorate_control::protocol::{Blob, Code, Failure};
 
 /// Maximum time a request waits for a lock, in milliseconds. A client can repeat the request
@@ -62,9 +62,13 @@ pub(super) struct ReleaseQuery {
 }
 
 /// Grants a new lease.
-pub(super) async fn grant(state: Front, caller: Caller, body: Body) -> Result<Response, Problem> {
+pub(super) async fn grant(
+    state: ApiState,
+    caller: Caller,
+    body: Body,
+) -> Result<Response, Problem> {
     let Grant { ttl_ms } = document(body).await?;
-    let answer = authorized_request(&state, &caller, Ask::Grant { ttl_ms }).await?;
+    let answer = authorized_request(&state, &caller, ClusterRequest::Grant { ttl_ms }).await?;
     if let Answer::Granted { lease, .. } = answer {
         note_owner(&state, &caller, lease).await?;
     }
@@ -73,36 +77,42 @@ pub(super) async fn grant(state: Front, caller: Caller, body: Body) -> Result<Re
 
 /// Renews a lease for its full TTL.
 pub(super) async fn keep_alive(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     lease: LastSegment,
 ) -> Result<Response, Problem> {
-    authorized_request(&state, &caller, Ask::KeepAlive { lease: number(&lease)? })
+    authorized_request(&state, &caller, ClusterRequest::KeepAlive { lease: number(&lease)? })
         .await
         .map(json_response)
 }
 
 /// Revokes a lease. Its keys are deleted, and its locks pass to the next candidates.
 pub(super) async fn revoke(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     lease: LastSegment,
 ) -> Result<Response, Problem> {
-    authorized_request(&state, &caller, Ask::Revoke { lease: number(&lease)? })
+    authorized_request(&state, &caller, ClusterRequest::Revoke { lease: number(&lease)? })
         .await
         .map(json_response)
 }
 
 /// Returns the holder of a lock.
-pub(super) async fn holder(state: Front, caller: Caller, name: Key) -> Result<Response, Problem> {
-    authorized_request(&state, &caller, Ask::Name { name: name.blob() }).await.map(json_response)
+pub(super) async fn holder(
+    state: ApiState,
+    caller: Caller,
+    name: Key,
+) -> Result<Response, Problem> {
+    authorized_request(&state, &caller, ClusterRequest::Name { name: name.blob() })
+        .await
+        .map(json_response)
 }
 
 /// Waits until the lease holds the lock, renewing the lease for as long as the client stays
 /// connected. A timeout is an error response, so that a script cannot mistake it for acquiring the
 /// lock.
 pub(super) async fn campaign(
-    state: Front,
+    state: ApiState,
     Extension(waiting): Extension<Waiting>,
     caller: Caller,
     name: Key,
@@ -118,7 +128,7 @@ pub(super) async fn campaign(
         return Err(Problem::usage(message));
     }
     // Campaigning is idempotent: repeating it only returns the current state.
-    let campaign = Ask::Campaign { name: name.blob(), lease, priority, value };
+    let campaign = ClusterRequest::Campaign { name: name.blob(), lease, priority, value };
     let mut answer = authorized_request(&state, &caller, campaign.clone()).await?;
     let acquired = async {
         while let Answer::Queued { revision, .. } = answer {
@@ -145,15 +155,15 @@ pub(super) async fn campaign(
 
 /// Releases a lock, or withdraws from its queue.
 pub(super) async fn resign(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     name: Key,
     QueryParams(by): QueryParams<ReleaseQuery>,
 ) -> Result<Response, Problem> {
     let name = name.blob();
     let resign = match (by.token, by.lease) {
-        (Some(token), None) => Ask::Release { name, token },
-        (None, Some(lease)) => Ask::Withdraw { name, lease },
+        (Some(token), None) => ClusterRequest::Release { name, token },
+        (None, Some(lease)) => ClusterRequest::Withdraw { name, lease },
         _ => {
             let message =
                 "specify either `?token=` to release a lock, or `?lease=` to leave its queue";
@@ -165,10 +175,10 @@ pub(super) async fn resign(
 
 /// Watches from revision `from` until the lock is granted to the lease. If the lock cannot be
 /// watched, sleeps for one poll interval instead.
-async fn wait_for_grant(state: &Front, name: &Key, lease: u64, from: u64) {
+async fn wait_for_grant(state: &ApiState, name: &Key, lease: u64, from: u64) {
     let is_its = |change: &Happened| matches!(change, Happened::Name { holder: Some(holder), .. } if holder.lease == lease);
     let name = Target::Name(Bytes::from(name.0.clone()));
-    if let Ok(mut watch) = state.hosted.node.cluster().watch(name, Some(from)).await {
+    if let Ok(mut watch) = state.handles.node.cluster().watch(name, Some(from)).await {
         loop {
             match watch.next().await {
                 Ok(WatchUpdate::Changed { changes, .. }) if changes.iter().any(is_its) => return,
@@ -182,12 +192,12 @@ async fn wait_for_grant(state: &Front, name: &Key, lease: u64, from: u64) {
 
 /// Renews a lease until a renewal fails or the caller's token becomes invalid, and returns that
 /// error.
-async fn renew_until_failure(state: &Front, caller: &Caller, lease: u64) -> Problem {
+async fn renew_until_failure(state: &ApiState, caller: &Caller, lease: u64) -> Problem {
     loop {
         if let Err(problem) = caller.revalidate(state).await {
             return problem;
         }
-        match authorized_request(state, caller, Ask::KeepAlive { lease }).await {
+        match authorized_request(state, caller, ClusterRequest::KeepAlive { lease }).await {
             Ok(Answer::Renewed { ttl_ms, .. }) => sleep(Duration::from_millis(ttl_ms / 3)).await,
             Ok(other) => unreachable!("unexpected reply to a lease renewal: {other:?}"),
             Err(problem) => return problem,

@@ -29,7 +29,7 @@ use quorate_control::stores::{
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::Filter;
 use quorate_core::cluster;
-use quorate_core::cluster::{Role, Seat};
+use quorate_core::cluster::{MemberRole, Role};
 use quorate_core::machine::NodeId;
 use quorate_core::membership;
 use quorate_core::node::PeerStatus;
@@ -38,7 +38,7 @@ use quorate_runtime_tokio::host::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
 
 use self::protocols::StoreState;
-use super::Front;
+use super::ApiState;
 use super::access::Caller;
 use super::operation::Permission;
 use super::problem::Problem;
@@ -54,26 +54,26 @@ const OTHERS: &str = "others";
 
 /// Responds with all metrics.
 pub(super) async fn metrics(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let format = Format::wanted(accepted);
     let mut out = Exposition::new(format);
-    let (checked, disks) = tokio::join!(checks(&mut out, &state), check_all_disks(&state.hosted));
+    let (checked, disks) = tokio::join!(checks(&mut out, &state), check_all_disks(&state.handles));
     checked?;
     process(&mut out, &state);
     // The other metrics would wait for a disk that hangs, which the checks have reported.
     if disks.is_ok() {
         let others = Box::pin(of_node(&mut out, &state, &caller));
-        unless_disk_stalls(&state.hosted, others).await.unwrap_or(Ok(()))?;
+        unless_disk_stalls(&state.handles, others).await.unwrap_or(Ok(()))?;
     }
     Ok(([(header::CONTENT_TYPE, format.content_type())], out.end()).into_response())
 }
 
-async fn of_node(out: &mut Exposition, state: &Front, caller: &Caller) -> Result<(), Problem> {
-    let node = &state.hosted.node;
+async fn of_node(out: &mut Exposition, state: &ApiState, caller: &Caller) -> Result<(), Problem> {
+    let node = &state.handles.node;
     let status = node.quick_status().await?;
     let (peers, _) = node.peers().await?;
     let open_stores = all_stores(state).await?;
@@ -107,16 +107,16 @@ async fn of_node(out: &mut Exposition, state: &Front, caller: &Caller) -> Result
     recorder(out, state);
     traces(out);
     out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")
-        .sample(&[], quorate_control::audit::bytes(&state.hosted));
+        .sample(&[], quorate_control::audit::bytes(&state.handles));
     apps::export(out, state, caller).await;
     out.gauge("quorate_joining", "1 while a node started with --join has not finished joining");
-    let joining = state.hosted.joining.as_ref().and_then(|joining| joining.progress());
+    let joining = state.handles.joining.as_ref().and_then(|joining| joining.progress());
     out.sample(&[], u64::from(joining.is_some()));
     Ok(())
 }
 
 /// Exports the results of `quorate doctor`, so that a single alert covers all of its checks.
-async fn checks(out: &mut Exposition, state: &Front) -> Result<(), Problem> {
+async fn checks(out: &mut Exposition, state: &ApiState) -> Result<(), Problem> {
     let replies = state.run_request(Request::Doctor { trust_disk: false }).await?;
     let checks = replies.iter().filter_map(|reply| match reply {
         Reply::Check(check) => Some(check),
@@ -143,8 +143,8 @@ async fn checks(out: &mut Exposition, state: &Front) -> Result<(), Problem> {
 }
 
 /// Exports the time and size of the latest backup, and the number of failed scheduled backups.
-fn backups(out: &mut Exposition, state: &Front) {
-    let status = state.hosted.backups.as_ref().map_or_default(Backups::status);
+fn backups(out: &mut Exposition, state: &ApiState) {
+    let status = state.handles.backups.as_ref().map_or_default(Backups::status);
     out.gauge(
         "quorate_backup_last_success_time_seconds",
         "Start time of the latest complete backup, as a Unix timestamp; 0 if there is none",
@@ -165,9 +165,9 @@ fn backups(out: &mut Exposition, state: &Front) {
 }
 
 /// Exports the size of the service catalogue. Its names are not labels, because they need a token.
-fn services(out: &mut Exposition, state: &Front) {
+fn services(out: &mut Exposition, state: &ApiState) {
     out.gauge("quorate_service_instances", "Registered service instances, by health");
-    let Some(known) = state.hosted.services.as_ref().map(|it| it.known()) else { return };
+    let Some(known) = state.handles.services.as_ref().map(|it| it.known()) else { return };
     let Some(catalog) = &*known.borrow() else { return };
     let all = Filter::default();
     for health in [ServiceState::Passing, ServiceState::Warning, ServiceState::Critical] {
@@ -187,18 +187,18 @@ fn traces(out: &mut Exposition) {
     out.counter("quorate_trace_spans_dropped_total", help).sample(&[], status.dropped);
 }
 
-fn recorder(out: &mut Exposition, state: &Front) {
+fn recorder(out: &mut Exposition, state: &ApiState) {
     let help = "Memory limit of the flight recorder; 0 if it is off";
     out.gauge("quorate_flight_recorder_limit_bytes", help)
-        .sample(&[], state.hosted.node.recorder_limit().unwrap_or(0));
+        .sample(&[], state.handles.node.recorder_limit().unwrap_or(0));
     let help = "Whether the data directory has a capsule that was saved at a failed assertion";
     out.gauge("quorate_panic_capsule", help)
-        .sample(&[], u8::from(panic_capsule(&state.hosted).is_some()));
+        .sample(&[], u8::from(panic_capsule(&state.handles).is_some()));
 }
 
 /// Exports the process's resource usage. Values that the operating system does not report are
 /// omitted.
-fn process(out: &mut Exposition, state: &Front) {
+fn process(out: &mut Exposition, state: &ApiState) {
     out.gauge(
         "quorate_start_time_seconds",
         "Time at which the node started serving, as a Unix timestamp",
@@ -209,32 +209,32 @@ fn process(out: &mut Exposition, state: &Front) {
     out.gauge("quorate_open_files", "Open file descriptors, including sockets");
     out.optional(quorate_platform::limits::open_files());
     out.gauge("quorate_disk_free_bytes", "Free space on the disk of the data directory");
-    if let Ok(disk) = statvfs(&state.hosted.data) {
+    if let Ok(disk) = statvfs(&state.handles.data) {
         #[allow(clippy::useless_conversion, reason = "the integer types differ between platforms")]
         let bytes = u64::from(disk.blocks_available()) * u64::from(disk.fragment_size());
         out.sample(&[], bytes);
     }
     out.gauge("quorate_log_bytes", "Size of the record log file");
-    if let Ok(log) = fs::metadata(state.hosted.data.join(FILE_NAME)) {
+    if let Ok(log) = fs::metadata(state.handles.data.join(FILE_NAME)) {
         out.sample(&[], log.len());
     }
 }
 
 /// Returns the state of each store that is open on this node, starting with the main store.
-async fn all_stores(state: &Front) -> Result<Vec<StoreState>, Problem> {
+async fn all_stores(state: &ApiState) -> Result<Vec<StoreState>, Problem> {
     let read = |store: Store| async move {
-        let node = &store.hosted.node;
+        let node = &store.handles.node;
         let status = node.quick_status().await?;
         Ok((status, node.counters().await?))
     };
-    let all = visit_all(&state.hosted, read).await?.into_iter();
+    let all = visit_all(&state.handles, read).await?.into_iter();
     let open = all.filter_map(|(name, read)| Some((name, read.ok()?)));
     Ok(open.map(|(name, (status, counters))| (name, status, counters)).collect())
 }
 
 /// Exports whether each store accepts writes, including the stores that cannot be opened.
-async fn writes(out: &mut Exposition, shared: &Front) -> Result<(), Problem> {
-    let stores = writability(&shared.hosted).await?;
+async fn writes(out: &mut Exposition, shared: &ApiState) -> Result<(), Problem> {
+    let stores = writability(&shared.handles).await?;
     out.gauge("quorate_writable", "Whether the store accepts writes on this node");
     out.each("store", &stores, |state| u8::from(*state == Writability::Writable));
     out.gauge("quorate_writes_refused", "Whether the store refuses all writes because of a fault");
@@ -460,7 +460,7 @@ fn disk(out: &mut Exposition, status: &Status) {
         .sample(&[], host.steps);
 }
 
-fn requests(out: &mut Exposition, state: &Front) {
+fn requests(out: &mut Exposition, state: &ApiState) {
     let measured = state.measured.read().into_iter();
     let measured: Vec<_> =
         measured.map(|((method, path), answers)| (format!("{method} {path}"), answers)).collect();
@@ -486,7 +486,7 @@ fn requests(out: &mut Exposition, state: &Front) {
 #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
 fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
     let is_member = status.cluster.is_some();
-    let voters = || status.members.iter().filter(|member| member.seat != Seat::Learner);
+    let voters = || status.members.iter().filter(|member| member.seat != MemberRole::Learner);
     let reached = voters().filter(|voter| voter.reachable).count();
     let counters = status.counters;
     out.gauge("quorate_cluster_member", "Whether this node is in a cluster")
@@ -569,8 +569,8 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
     .sample(&[("reason", "unknown")], counters.unknown);
 }
 
-async fn log_full(out: &mut Exposition, state: &Front, is_member: bool) {
-    let is_full = state.hosted.node.cluster().is_log_full().await.ok().filter(|_| is_member);
+async fn log_full(out: &mut Exposition, state: &ApiState, is_member: bool) {
+    let is_full = state.handles.node.cluster().is_log_full().await.ok().filter(|_| is_member);
     out.gauge(
         "quorate_cluster_log_full",
         "Whether this node's log is full, so that writes wait for its compaction",
@@ -579,8 +579,8 @@ async fn log_full(out: &mut Exposition, state: &Front, is_member: bool) {
 }
 
 /// Exports the progress of a cluster upgrade. A node outside a cluster has no samples.
-async fn feature_level(out: &mut Exposition, state: &Front, is_member: bool) {
-    let cluster = state.hosted.node.cluster();
+async fn feature_level(out: &mut Exposition, state: &ApiState, is_member: bool) {
+    let cluster = state.handles.node.cluster();
     let (Ok(levels), Ok(halted)) = (cluster.levels().await, cluster.halted().await) else { return };
     for (name, help, value) in [
         ("quorate_cluster_feature_level", "The cluster's feature level", levels.cluster),

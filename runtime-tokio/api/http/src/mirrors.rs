@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::extract::{LastSegment, QueryParams};
 use super::problem::Problem;
-use super::{Front, documents};
-use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk};
+use super::{ApiState, documents};
+use quorate_control::protocol::mirror::{MirrorAnswer, MirrorRequest};
 use quorate_control::protocol::{Reply, Request};
 
 /// The number of hexadecimal digits in a store id.
@@ -29,11 +29,11 @@ pub(super) struct CollectQuery {
 /// Returns the mirror's status with all owners and stores, or only the details of one owner or one
 /// store.
 pub(super) async fn status(
-    state: Front,
+    state: ApiState,
     QueryParams(StatusQuery { owner, store }): QueryParams<StatusQuery>,
 ) -> Result<Response, Problem> {
     let replies =
-        state.run_request(Request::Mirror { ask: MirrorAsk::Status { owner, store } }).await?;
+        state.run_request(Request::Mirror { ask: MirrorRequest::Status { owner, store } }).await?;
     let (stores, others): (Vec<_>, Vec<_>) = replies
         .into_iter()
         .partition(|reply| matches!(reply, Reply::Mirror(MirrorAnswer::Store(_))));
@@ -50,17 +50,17 @@ pub(super) async fn status(
 
 /// Runs a garbage collection and lists the evicted stores. As a command it would need `?yes=true`.
 pub(super) async fn collect(
-    state: Front,
+    state: ApiState,
     QueryParams(CollectQuery { until_bytes }): QueryParams<CollectQuery>,
 ) -> Result<Response, Problem> {
-    let request = Request::Mirror { ask: MirrorAsk::Collect { low_bytes: until_bytes } };
+    let request = Request::Mirror { ask: MirrorRequest::Collect { low_bytes: until_bytes } };
     let items = documents(&state.run_request(request).await?);
     Ok(Json(json!({ "items": items })).into_response())
 }
 
 /// Deletes a store from this mirror.
 pub(super) async fn delete(
-    state: Front,
+    state: ApiState,
     LastSegment(store): LastSegment,
 ) -> Result<Response, Problem> {
     if store.len() != ID_DIGITS {
@@ -69,9 +69,9 @@ pub(super) async fn delete(
     }
     // The same request can also delete this node's own store from its mirrors. Prevent that by
     // checking that the store is mirrored here.
-    let is_here = MirrorAsk::Status { owner: None, store: Some(store.clone()) };
+    let is_here = MirrorRequest::Status { owner: None, store: Some(store.clone()) };
     state.run_request(Request::Mirror { ask: is_here }).await?;
     let deleted =
-        state.run_request(Request::Mirror { ask: MirrorAsk::Delete { store, mirror: None } });
+        state.run_request(Request::Mirror { ask: MirrorRequest::Delete { store, mirror: None } });
     Ok(Json(documents(&deleted.await?).pop()).into_response())
 }

@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 pub(super) use quorate_control::access::Permission;
 use quorate_control::protocol::Request;
 
-use super::Front;
+use super::ApiState;
 use super::problem::Problem;
 use super::routing::Erased;
 use super::schemas::Derive;
@@ -89,7 +89,7 @@ pub(super) struct Operation {
 pub(super) enum Action {
     /// `command::run` sends this control request.
     Command(Build, Replies),
-    Handler(fn() -> Erased<Front>),
+    Handler(fn() -> Erased<ApiState>),
 }
 
 /// The start of a row. It becomes an [`Operation`] only once it has an [`Action`].
@@ -152,7 +152,7 @@ impl Endpoint {
         self.served_by(Action::Command(build, Replies::Bytes)).gives(BYTES)
     }
 
-    pub(super) const fn handler(self, handler: fn() -> Erased<Front>) -> Operation {
+    pub(super) const fn handler(self, handler: fn() -> Erased<ApiState>) -> Operation {
         self.served_by(Action::Handler(handler))
     }
 

@@ -6,18 +6,21 @@ use serde_json::Value;
 
 use super::extract::{Key, Prefix};
 use super::problem::Problem;
-use super::{Front, documents};
+use super::{ApiState, documents};
 
 /// Proves the value or the absence of a key.
-pub(super) async fn key(state: Front, key: Key) -> Result<Json<Value>, Problem> {
+pub(super) async fn key(state: ApiState, key: Key) -> Result<Json<Value>, Problem> {
     prove(&state, Request::Prove { key: key.blob(), prefix: false }).await
 }
 
 /// Proves the complete listing of a prefix.
-pub(super) async fn listing(state: Front, Prefix(prefix): Prefix) -> Result<Json<Value>, Problem> {
+pub(super) async fn listing(
+    state: ApiState,
+    Prefix(prefix): Prefix,
+) -> Result<Json<Value>, Problem> {
     prove(&state, Request::Prove { key: Blob(prefix), prefix: true }).await
 }
 
-async fn prove(state: &Front, request: Request) -> Result<Json<Value>, Problem> {
+async fn prove(state: &ApiState, request: Request) -> Result<Json<Value>, Problem> {
     Ok(Json(documents(&state.run_request(request).await?).pop().unwrap_or_default()))
 }

@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_app_host::events::Listener;
 use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Selector, Subject};
-use quorate_core::apps::values::{Name, Wrong};
+use quorate_core::apps::values::{Name, ValidationError};
 use quorate_runtime_tokio::task;
 use serde_json::Value as Document;
 use tokio::time::sleep;
@@ -19,14 +19,14 @@ use super::extract::{LastSegment, QueryParams};
 use super::keys::read_body;
 use super::problem::Problem;
 use super::services::Pairs;
-use super::{Front, documents};
+use super::{ApiState, documents};
 use quorate_control::event::{event_failure, events, told};
-use quorate_control::protocol::event::EventAsk;
+use quorate_control::protocol::event::EventRequest;
 use quorate_control::protocol::{Blob, Request};
 
 /// Publishes the request body to the subject in the path.
 pub(super) async fn publish(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     LastSegment(subject): LastSegment,
     QueryParams(query): QueryParams<Pairs>,
@@ -47,7 +47,7 @@ pub(super) async fn publish(
     }
     caller.written().note(subject.as_str());
     let value = Blob(read_body(body, MAX_VALUE_BYTES).await?.to_vec());
-    let request = EventAsk::Publish { subject, value, app };
+    let request = EventRequest::Publish { subject, value, app };
     let published = state.run_request(Request::Event { ask: request }).await?;
     Ok(Json(documents(&published).into_iter().next().unwrap_or_default()))
 }
@@ -55,7 +55,7 @@ pub(super) async fn publish(
 /// Streams future events for the subjects in the query. A client that reconnects with
 /// `Last-Event-ID` also receives the events that it missed.
 pub(super) async fn listen(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     QueryParams(query): QueryParams<Pairs>,
     headers: HeaderMap,
@@ -74,14 +74,15 @@ pub(super) async fn listen(
     }
     let selector = Selector { subjects, apps: values(&query, "app")?, ..Selector::default() };
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
-    let listener = events(&state.hosted)?.subscribe(selector, from).await.map_err(event_failure)?;
+    let listener =
+        events(&state.handles)?.subscribe(selector, from).await.map_err(event_failure)?;
     let (events, response) = Events::open(state, caller);
     drop(task::spawn(stream_events(listener, events)));
     Ok(response)
 }
 
 /// Parses the values of a repeated query parameter.
-fn values<T: FromStr<Err = Wrong>>(query: &Pairs, name: &str) -> Result<Vec<T>, Problem> {
+fn values<T: FromStr<Err = ValidationError>>(query: &Pairs, name: &str) -> Result<Vec<T>, Problem> {
     let values = query.iter().filter(|(key, _)| key == name).map(|(_, value)| value.parse());
     values.collect::<Result<_, _>>().map_err(|wrong| Problem::usage(format!("{wrong}")))
 }

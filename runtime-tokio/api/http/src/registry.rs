@@ -18,7 +18,7 @@ use quorate_runtime_tokio::node::cluster::List;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Front;
+use super::ApiState;
 use super::access::{Caller, forbidden};
 use super::content::wants_document;
 use super::extract::{Key, Prefix, QueryParams, bytes};
@@ -28,7 +28,7 @@ use super::tags::{check_preconditions, is_unmodified, negotiated, tagged};
 use quorate_control::access::{Denial, Permission, resource};
 use quorate_control::cluster::{self, page};
 use quorate_control::protocol::cluster::{
-    Answer, Ask, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, SubjectDoc, TxnDoc,
+    Answer, ClusterRequest, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, SubjectDoc, TxnDoc,
 };
 use quorate_control::protocol::ranges::SelectDoc;
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
@@ -74,14 +74,15 @@ pub(super) struct Page {
 
 /// Returns a key's raw value or, with `Accept: application/json`, the value and its revisions.
 pub(super) async fn get(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     key: Key,
     QueryParams(read_query): QueryParams<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let read = read_query.read.unwrap_or(ReadDoc::Linearizable);
-    let answer = authorized_request(&state, &caller, Ask::Get { key: key.blob(), read }).await?;
+    let answer =
+        authorized_request(&state, &caller, ClusterRequest::Get { key: key.blob(), read }).await?;
     let Answer::Item(item) = answer else { unreachable!("unexpected reply to a get: {answer:?}") };
     let tag = item.mod_revision.to_string();
     let response = if is_unmodified(&headers, Some(&tag))? {
@@ -96,7 +97,7 @@ pub(super) async fn get(
 
 /// Stores the request body at a key, if the preconditions hold.
 pub(super) async fn put(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     key: Key,
     QueryParams(with): QueryParams<WriteQuery>,
@@ -107,7 +108,7 @@ pub(super) async fn put(
     let value = Blob(read_body(body, MAX_VALUE_BYTES).await?.to_vec());
     let put = |previous| {
         let given = GivenDoc { previous, fence: fence.clone() };
-        Ask::Put { key: key.blob(), value: value.clone(), lease: with.lease, given }
+        ClusterRequest::Put { key: key.blob(), value: value.clone(), lease: with.lease, given }
     };
     let answer = change_if(&state, &caller, &key, &headers, put).await?;
     let tag = match &answer {
@@ -119,14 +120,14 @@ pub(super) async fn put(
 
 /// Deletes a key, if the preconditions hold.
 pub(super) async fn delete(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     key: Key,
     QueryParams(with): QueryParams<WriteQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let fence = fence(with.fence.as_deref())?;
-    let delete = |previous| Ask::Delete {
+    let delete = |previous| ClusterRequest::Delete {
         key: key.blob(),
         given: GivenDoc { previous, fence: fence.clone() },
     };
@@ -136,11 +137,11 @@ pub(super) async fn delete(
 /// Makes a change if the request's preconditions hold. The registry compares one revision, so `*` and lists are
 /// evaluated against a linearizable read, and the change is made conditional on the revision read.
 async fn change_if(
-    state: &Front,
+    state: &ApiState,
     caller: &Caller,
     key: &Key,
     headers: &HeaderMap,
-    change: impl Fn(Option<u64>) -> Ask,
+    change: impl Fn(Option<u64>) -> ClusterRequest,
 ) -> Result<Answer, Problem> {
     match Precondition::of(headers) {
         Precondition::None => return authorized_request(state, caller, change(None)).await,
@@ -151,7 +152,7 @@ async fn change_if(
     }
     let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
     while Instant::now() < deadline {
-        let read = Ask::Get { key: key.blob(), read: ReadDoc::Linearizable };
+        let read = ClusterRequest::Get { key: key.blob(), read: ReadDoc::Linearizable };
         let revision = match cluster_request(state, read).await {
             Ok(Answer::Item(item)) => Some(item.mod_revision),
             Ok(other) => unreachable!("unexpected reply to a get: {other:?}"),
@@ -172,7 +173,7 @@ async fn change_if(
 
 /// Lists registry keys and their values in key order, one page at a time.
 pub(super) async fn list(
-    state: Front,
+    state: ApiState,
     prefix: Prefix,
     QueryParams(part): QueryParams<RegistryListQuery>,
 ) -> Result<Response, Problem> {
@@ -182,7 +183,7 @@ pub(super) async fn list(
     let read = read.unwrap_or(ReadDoc::Linearizable);
     let mut list = List { prefix: prefix.0.clone().into(), after, limit, keys_only };
     loop {
-        let found = page(&state.hosted, list.clone(), read).await?;
+        let found = page(&state.handles, list.clone(), read).await?;
         list.after = found.items.last().map(|item| item.key.clone());
         let visible = found.items.into_iter().filter(|item| prefix.shows(&item.key));
         let items: Vec<KeyDoc> = visible.map(KeyDoc::from).collect();
@@ -196,22 +197,22 @@ pub(super) async fn list(
 }
 
 /// Executes an atomic transaction.
-pub(super) async fn txn(state: Front, caller: Caller, body: Body) -> Result<Response, Problem> {
+pub(super) async fn txn(state: ApiState, caller: Caller, body: Body) -> Result<Response, Problem> {
     let txn: TxnDoc = document(body).await?;
     if txn.ops().any(|step| matches!(step, OpDoc::Get { .. }))
         || txn.conditions().any(|compare| matches!(compare.subject, SubjectDoc::Value(_)))
     {
         caller.check_reads()?;
     }
-    authorized_request(&state, &caller, Ask::Txn(txn)).await.map(json_response)
+    authorized_request(&state, &caller, ClusterRequest::Txn(txn)).await.map(json_response)
 }
 
 /// Sends a request to the cluster after checking that the caller may use every key, lock and lease
 /// in it. Handlers must not bypass this check.
 pub(super) async fn authorized_request(
-    state: &Front,
+    state: &ApiState,
     caller: &Caller,
-    request: Ask,
+    request: ClusterRequest,
 ) -> Result<Answer, Problem> {
     authorize(state, caller, &request).await?;
     Ok(cluster_request(state, request).await?)
@@ -219,16 +220,16 @@ pub(super) async fn authorized_request(
 
 /// Checks that the caller may use every key, lock and lease in a request.
 pub(super) async fn authorize(
-    state: &Front,
+    state: &ApiState,
     caller: &Caller,
-    request: &Ask,
+    request: &ClusterRequest,
 ) -> Result<(), Problem> {
     if caller.is_owner() {
         return Ok(());
     }
-    if let Ask::Range { select: SelectDoc { keys, .. }, .. }
-    | Ask::DeleteRange { keys, .. }
-    | Ask::WatchRange { keys, .. } = request
+    if let ClusterRequest::Range { select: SelectDoc { keys, .. }, .. }
+    | ClusterRequest::DeleteRange { keys, .. }
+    | ClusterRequest::WatchRange { keys, .. } = request
     {
         let keys: Keys = keys.clone().try_into()?;
         caller.check(Permission::Known, &[resource(&keys)])?;
@@ -250,11 +251,16 @@ pub(super) async fn authorize(
 
 /// Records which prefix-restricted token a new lease was granted to. Lease ids are not secret, and
 /// revoking a lease releases its locks and keys, so such tokens may use only their own leases.
-pub(super) async fn note_owner(state: &Front, caller: &Caller, lease: u64) -> Result<(), Problem> {
+pub(super) async fn note_owner(
+    state: &ApiState,
+    caller: &Caller,
+    lease: u64,
+) -> Result<(), Problem> {
     let Some(id) = caller.lease_owner() else { return Ok(()) };
     let (value, given) = (Blob::from(id.as_bytes()), GivenDoc::default());
-    let note = Ask::Put { key: lease_owner_key(lease), value, lease: Some(lease), given };
-    cluster::of_program(&state.hosted, TIMEOUT_MS, note).await?;
+    let note =
+        ClusterRequest::Put { key: lease_owner_key(lease), value, lease: Some(lease), given };
+    cluster::of_program(&state.handles, TIMEOUT_MS, note).await?;
     Ok(())
 }
 
@@ -265,10 +271,10 @@ pub(super) fn json_response(answer: Answer) -> Response {
 }
 
 /// Checks that the caller may use a lease.
-async fn check_lease(state: &Front, caller: &Caller, lease: u64) -> Result<(), Problem> {
-    let cluster = state.hosted.node.cluster().with_timeout(Duration::from_millis(TIMEOUT_MS));
+async fn check_lease(state: &ApiState, caller: &Caller, lease: u64) -> Result<(), Problem> {
+    let cluster = state.handles.node.cluster().with_timeout(Duration::from_millis(TIMEOUT_MS));
     let decided = Box::pin(caller.authorize_lease(&cluster, None, lease)).await;
-    match decided.map_err(|error| cluster::lookup_failure(&state.hosted, &error))? {
+    match decided.map_err(|error| cluster::lookup_failure(&state.handles, &error))? {
         Ok(()) => Ok(()),
         Err(denial @ Denial::ForeignLease) => {
             let message = format!("this token has no lease {lease}: {}", caller.explain(denial));
@@ -282,8 +288,8 @@ fn lease_owner_key(lease: u64) -> Blob {
     Blob(format!("{}{lease}", cluster::LEASES).into_bytes())
 }
 
-async fn cluster_request(state: &Front, request: Ask) -> Result<Answer, Failure> {
-    match cluster::answer(&state.hosted, TIMEOUT_MS, request).await {
+async fn cluster_request(state: &ApiState, request: ClusterRequest) -> Result<Answer, Failure> {
+    match cluster::answer(&state.handles, TIMEOUT_MS, request).await {
         Reply::Cluster(answer) => Ok(answer),
         Reply::Failure(failure) => Err(failure),
         other => unreachable!("unexpected reply to a cluster request: {other:?}"),
@@ -292,7 +298,7 @@ async fn cluster_request(state: &Front, request: Ask) -> Result<Answer, Failure>
 
 /// Returns the keys and lock names, and the leases, that a request refers to.
 fn referenced_keys_and_leases<'a>(
-    request: &'a Ask,
+    request: &'a ClusterRequest,
     caller: &Caller,
 ) -> (Vec<&'a Blob>, BTreeSet<u64>) {
     // A confined singleton may fence its writes with its own lock.
@@ -301,31 +307,36 @@ fn referenced_keys_and_leases<'a>(
     };
     let (mut keys, mut leases) = (Vec::new(), BTreeSet::new());
     match request {
-        Ask::Grant { .. } | Ask::GrantId { .. } | Ask::Range { .. } | Ask::WatchRange { .. } => {}
-        Ask::DeleteRange { fence, .. } => {
+        ClusterRequest::Grant { .. }
+        | ClusterRequest::GrantId { .. }
+        | ClusterRequest::Range { .. }
+        | ClusterRequest::WatchRange { .. } => {}
+        ClusterRequest::DeleteRange { fence, .. } => {
             keys.extend(fence.iter().map(|fence| &fence.name).filter(is_foreign));
         }
-        Ask::Get { key, .. }
-        | Ask::Name { name: key }
-        | Ask::WaitLeader { name: key }
-        | Ask::Release { name: key, .. } => {
+        ClusterRequest::Get { key, .. }
+        | ClusterRequest::Name { name: key }
+        | ClusterRequest::WaitLeader { name: key }
+        | ClusterRequest::Release { name: key, .. } => {
             keys.push(key);
         }
-        Ask::KeepAlive { lease } | Ask::Revoke { lease } => leases.extend([*lease]),
-        Ask::Campaign { name, lease, .. } | Ask::Withdraw { name, lease } => {
+        ClusterRequest::KeepAlive { lease } | ClusterRequest::Revoke { lease } => {
+            leases.extend([*lease])
+        }
+        ClusterRequest::Campaign { name, lease, .. } | ClusterRequest::Withdraw { name, lease } => {
             keys.push(name);
             leases.extend([*lease]);
         }
-        Ask::Put { key, lease, given, .. } => {
+        ClusterRequest::Put { key, lease, given, .. } => {
             keys.push(key);
             keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
             leases.extend(lease);
         }
-        Ask::Delete { key, given } => {
+        ClusterRequest::Delete { key, given } => {
             keys.push(key);
             keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
         }
-        Ask::Txn(txn) => {
+        ClusterRequest::Txn(txn) => {
             keys.extend(txn.conditions().map(|compare| &compare.key));
             keys.extend(txn.fence.iter().map(|fence| &fence.name).filter(is_foreign));
             for step in txn.ops() {
@@ -413,7 +424,7 @@ mod tests {
             "then": [{"put": {"key": "b", "value": "", "lease": 7}}, {"get": {"key": "c"}}],
             "otherwise": [{"delete": {"key": "d"}}, {"put": {"key": "e", "value": ""}}],
             "fence": {"name": "f", "token": 1}}"#;
-        let request = Ask::Txn(serde_json::from_str(txn).unwrap());
+        let request = ClusterRequest::Txn(serde_json::from_str(txn).unwrap());
         let (mut keys, leases) = referenced_keys_and_leases(&request, &Caller::default());
         keys.sort();
         let keys: Vec<u8> = keys.iter().flat_map(|key| key.0.clone()).collect();

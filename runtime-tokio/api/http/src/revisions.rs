@@ -14,14 +14,14 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use super::Front;
+use super::ApiState;
 use super::events::{
     Disconnected, Events, KEEP_ALIVE_INTERVAL, QUEUE, WatchTarget, last_id, unknown_id,
 };
 use super::extract::QueryParams;
 use super::problem::Problem;
 use quorate_control::execute::execute;
-use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc, TargetDoc};
+use quorate_control::protocol::cluster::{Answer, ChangeDoc, ClusterRequest, TargetDoc};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 
 /// Timeout of the quorum read of the initial state, in milliseconds.
@@ -65,7 +65,7 @@ pub(super) struct Since {
 /// streams the changes from that position instead. A `reset` event means that those changes are no
 /// longer known, and that a full listing follows.
 pub(super) async fn watch(
-    state: Front,
+    state: ApiState,
     watched: WatchTarget,
     QueryParams(Since { from }): QueryParams<Since>,
     headers: HeaderMap,
@@ -101,19 +101,19 @@ fn is_unknown(failure: &Failure) -> bool {
 
 /// A registry watch, received as control protocol replies.
 struct Changes {
-    front: Front,
+    api: ApiState,
     target: TargetDoc,
     replies: mpsc::Receiver<Reply>,
     _work: AbortOnDropHandle<()>,
 }
 
 impl Changes {
-    fn begin(state: &Front, target: TargetDoc, from: Option<u64>) -> Changes {
+    fn begin(state: &ApiState, target: TargetDoc, from: Option<u64>) -> Changes {
         let (sender, replies) = mpsc::channel(QUEUE);
-        let cluster_request = Box::new(Ask::Watch { target: target.clone(), from });
+        let cluster_request = Box::new(ClusterRequest::Watch { target: target.clone(), from });
         let request = Request::Cluster { timeout_ms: QUORUM_TIMEOUT_MS, ask: cluster_request };
-        let work = task::spawn(execute(Arc::clone(&state.hosted), request, sender));
-        Changes { front: state.clone(), target, replies, _work: AbortOnDropHandle::new(work) }
+        let work = task::spawn(execute(Arc::clone(&state.handles), request, sender));
+        Changes { api: state.clone(), target, replies, _work: AbortOnDropHandle::new(work) }
     }
 
     async fn next(&mut self) -> Option<Reply> {
@@ -157,7 +157,7 @@ async fn stream_changes(
             Some(Reply::Failure(failure)) if is_unknown(&failure) => {
                 (position, resume_at) = (WatchPosition::default(), WatchPosition::default());
                 events.reset(Some(position.id())).await?;
-                changes = Changes::begin(&changes.front, changes.target.clone(), None);
+                changes = Changes::begin(&changes.api, changes.target.clone(), None);
             }
             // End the stream. The client reconnects, to this node or another, and receives the
             // error or resumes.

@@ -5,16 +5,16 @@ use axum::response::{IntoResponse, Response};
 
 use super::extract::LastSegment;
 use super::problem::Problem;
-use super::{Front, documents};
+use super::{ApiState, documents};
 use quorate_control::protocol::Request;
-use quorate_control::protocol::rollout::RolloutAsk;
+use quorate_control::protocol::rollout::RolloutRequest;
 
 /// Returns the rollout status of one version, with the nodes' reports.
 pub(super) async fn version(
-    state: Front,
+    state: ApiState,
     LastSegment(version): LastSegment,
 ) -> Result<Response, Problem> {
-    let request = RolloutAsk::Status { version: Some(version) };
+    let request = RolloutRequest::Status { version: Some(version) };
     let mut documents = documents(&state.run_request(Request::Rollout { ask: request }).await?);
     let reports = documents.split_off(1);
     let mut status = documents.remove(0);

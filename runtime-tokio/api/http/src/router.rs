@@ -14,11 +14,11 @@ use super::operation::{Action, MatchedOperation, Route};
 use super::problem::Problem;
 use super::routing::erased;
 use super::table::routes;
-use super::{Front, access, command};
+use super::{ApiState, access, command};
 use quorate_control::protocol::{Code, Failure};
 
 /// Builds the router for all routes in the table.
-pub(super) fn router(state: Front) -> Router {
+pub(super) fn router(state: ApiState) -> Router {
     let mut router = Router::new();
     for route in routes() {
         router = router.route(route.path, handlers(route));
@@ -30,7 +30,7 @@ pub(super) fn router(state: Front) -> Router {
         .with_state(state)
 }
 
-fn handlers(route: &Route) -> MethodRouter<Front> {
+fn handlers(route: &Route) -> MethodRouter<ApiState> {
     route.operations.iter().fold(MethodRouter::new(), |all, operation| {
         let handler = match operation.action {
             Action::Command(..) => erased(command::run),
@@ -43,7 +43,7 @@ fn handlers(route: &Route) -> MethodRouter<Front> {
 
 /// Middleware that authorizes, measures and traces a request, and adds security headers to the
 /// response. These share one layer, because each layer adds overhead to every request.
-async fn handle(state: Front, request: Request, next: Next) -> Response {
+async fn handle(state: ApiState, request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>();
     let matched = path.and_then(|path| find_operation(path.as_str(), request.method()));
     let is_head = request.method() == Method::HEAD;
@@ -60,7 +60,7 @@ async fn handle(state: Front, request: Request, next: Next) -> Response {
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
         && is_change
         && response.status().is_server_error()
-        && (problem.is_unanswered() || state.hosted.node.has_stopped())
+        && (problem.is_unanswered() || state.handles.node.has_stopped())
     {
         response = problem.outcome_unknown().into_response();
     }
@@ -83,13 +83,13 @@ fn find_operation(path: &str, method: &Method) -> Option<MatchedOperation> {
     Some(MatchedOperation { needs: operation.needs, route, operation })
 }
 
-async fn not_found(_: Front) -> Problem {
+async fn not_found(_: ApiState) -> Problem {
     let message = "no such endpoint; /v1/openapi.json lists all endpoints";
     // A client with a wrong base path must not take this for a missing key.
     Failure::not_found(message).with("missing", "path").into()
 }
 
-async fn method_not_allowed(_: Front) -> Problem {
+async fn method_not_allowed(_: ApiState) -> Problem {
     let message =
         "this method is not allowed on this endpoint; /v1/openapi.json lists the allowed methods";
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, message)

@@ -16,8 +16,8 @@ use super::events::Events;
 use super::extract::QueryParams;
 use super::keys::document;
 use super::problem::Problem;
-use super::{Front, documents};
-use quorate_control::protocol::service::{ServiceAnswer, ServiceAsk};
+use super::{ApiState, documents};
+use quorate_control::protocol::service::{ServiceAnswer, ServiceRequest};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::service::known;
 
@@ -30,7 +30,7 @@ pub(super) type Pairs = Vec<(String, String)>;
 /// Returns the healthy instances of a service or, with `all`, every instance. The list is empty if
 /// there are none.
 pub(super) async fn find(
-    state: Front,
+    state: ApiState,
     OriginalUri(uri): OriginalUri,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
@@ -40,14 +40,14 @@ pub(super) async fn find(
 
 /// Like [`find`], across all services.
 pub(super) async fn search(
-    state: Front,
+    state: ApiState,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
     instances(&state, filter(query)?).await
 }
 
-async fn instances(state: &Front, wanted: Filter) -> Result<Json<Document>, Problem> {
-    let found = match ask(state, ServiceAsk::Find { wanted }).await {
+async fn instances(state: &ApiState, wanted: Filter) -> Result<Json<Document>, Problem> {
+    let found = match ask(state, ServiceRequest::Find { wanted }).await {
         Err(Failure { code: Code::NotFound, .. }) => Vec::new(),
         found => found?,
     };
@@ -56,7 +56,7 @@ async fn instances(state: &Front, wanted: Filter) -> Result<Json<Document>, Prob
 
 /// Registers a service instance, or renews its registration.
 pub(super) async fn register(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     OriginalUri(uri): OriginalUri,
     body: Body,
@@ -72,30 +72,31 @@ pub(super) async fn register(
         return Err(Problem::usage(message).denial());
     }
     let registration = Box::new(registration);
-    let done = ask(&state, ServiceAsk::Register { service, id: Some(id), registration }).await?;
+    let done =
+        ask(&state, ServiceRequest::Register { service, id: Some(id), registration }).await?;
     Ok(first(&done))
 }
 
 /// Deregisters a service instance.
 pub(super) async fn deregister(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     OriginalUri(uri): OriginalUri,
 ) -> Result<Json<Document>, Problem> {
     let (service, id) = parse_path(uri.path())?;
     caller.written().note(format!("{service} {id}"));
-    let done = ask(&state, ServiceAsk::Deregister { service, id }).await?;
+    let done = ask(&state, ServiceRequest::Deregister { service, id }).await?;
     Ok(first(&done))
 }
 
 /// Returns targets for Prometheus's `http_sd`. Fails while this node has no service catalogue, so
 /// that Prometheus keeps its previous targets.
 pub(super) async fn prometheus(
-    state: Front,
+    state: ApiState,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
     let wanted = filter(query)?;
-    let catalog = known(&state.hosted).await?;
+    let catalog = known(&state.handles).await?;
     let found =
         catalog.borrow().as_ref().map(|all| targets(all, &Filter { is_well: false, ..wanted }));
     Ok(Json(found.unwrap_or_else(|| json!([]))))
@@ -103,21 +104,21 @@ pub(super) async fn prometheus(
 
 /// Streams the matching instances, then `live`, then each change.
 pub(super) async fn watch(
-    state: Front,
+    state: ApiState,
     caller: Caller,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Response, Problem> {
     let wanted = Filter { is_well: false, ..filter(query)? };
-    let request = request(ServiceAsk::Watch { wanted });
+    let request = request(ServiceRequest::Watch { wanted });
     let is_change = |reply: &Reply| matches!(reply, Reply::Service(ServiceAnswer::Change(_)));
     Events::relay(state, caller, request, is_change).await
 }
 
-pub(super) fn request(ask: ServiceAsk) -> Request {
+pub(super) fn request(ask: ServiceRequest) -> Request {
     Request::Service { timeout_ms: TIMEOUT_MS, ask }
 }
 
-async fn ask(state: &Front, ask: ServiceAsk) -> Result<Vec<Reply>, Failure> {
+async fn ask(state: &ApiState, ask: ServiceRequest) -> Result<Vec<Reply>, Failure> {
     state.run_request(request(ask)).await
 }
 

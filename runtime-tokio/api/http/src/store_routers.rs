@@ -16,10 +16,10 @@ use quorate_runtime_tokio::node::stores::declared::Declared;
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
 use tracing::{Span, info_span};
 
-use super::Front;
+use super::ApiState;
 use super::problem::Problem;
 use super::router::router;
-use quorate_control::handles::{Hosted, Provers};
+use quorate_control::handles::{NodeHandles, Provers};
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};
 
@@ -38,12 +38,12 @@ pub(super) struct StoreRouters {
 }
 
 impl StoreRouters {
-    pub(super) fn new(hosted: &Hosted) -> StoreRouters {
+    pub(super) fn new(handles: &NodeHandles) -> StoreRouters {
         StoreRouters {
-            stores: hosted.stores.clone(),
-            apps: hosted.apps.clone(),
-            owner: hosted.owner.clone(),
-            provers: hosted.provers.clone(),
+            stores: handles.stores.clone(),
+            apps: handles.apps.clone(),
+            owner: handles.owner.clone(),
+            provers: handles.provers.clone(),
             routers: Mutex::default(),
         }
     }
@@ -93,8 +93,9 @@ impl StoreRouters {
         routers.retain(|_, (node, _)| !node.has_stopped());
         let Opened { node, data } = opened;
         let (_, router) = routers.entry(data.clone()).or_insert_with(|| {
-            let hosted = Hosted::further(node.clone(), data, first).with_provers(&self.provers);
-            (node, router(Front::of(hosted, name, self.apps.clone(), self.owner.clone())))
+            let handles =
+                NodeHandles::further(node.clone(), data, first).with_provers(&self.provers);
+            (node, router(ApiState::of(handles, name, self.apps.clone(), self.owner.clone())))
         });
         Some((router.clone(), Uri::from_parts(parts).ok()?))
     }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::extract::{Key, QueryParams};
 use super::problem::Problem;
-use super::{Front, documents};
+use super::{ApiState, documents};
 use quorate_control::protocol::Request;
 
 /// Histories are read one at a time. The size of one is known only once it has been read, which is
@@ -26,14 +26,14 @@ pub(super) struct HistoryQuery {
 
 /// Returns a key's heads, starting with the one that reads return. More than one head is a
 /// conflict.
-pub(super) async fn heads(state: Front, key: Key) -> Result<Response, Problem> {
+pub(super) async fn heads(state: ApiState, key: Key) -> Result<Response, Problem> {
     let heads = state.run_request(Request::Heads { key: key.blob() }).await?;
     Ok(Json(json!({ "items": documents(&heads) })).into_response())
 }
 
 /// Returns the writes to a key, oldest first.
 pub(super) async fn history(
-    state: Front,
+    state: ApiState,
     key: Key,
     QueryParams(latest): QueryParams<HistoryQuery>,
 ) -> Result<Response, Problem> {

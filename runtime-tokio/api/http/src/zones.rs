@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use super::extract::{QueryParams, Segment};
 use super::problem::Problem;
-use super::{Front, documents};
-use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk, ZoneDoc};
+use super::{ApiState, documents};
+use quorate_control::protocol::zone::{ZoneAnswer, ZoneDoc, ZoneRequest};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::report::Overview;
 
@@ -28,7 +28,7 @@ pub(super) struct Confirmation {
 /// Promotes this zone. Without a confirmation it fails as the command does, so that a script cannot
 /// take the preview for a promotion.
 pub(super) async fn promote(
-    state: Front,
+    state: ApiState,
     Segment(name): Segment<Name>,
     QueryParams(Confirmation { yes, lossless }): QueryParams<Confirmation>,
 ) -> Result<Json<Option<Document>>, Problem> {
@@ -36,7 +36,7 @@ pub(super) async fn promote(
         return Err(Problem::usage("`yes` and `lossless` exclude each other: pass only one"));
     }
     let yes = yes || lossless;
-    let answer = documents(&ask(&state, ZoneAsk::Promote { name, yes, lossless }).await?).pop();
+    let answer = documents(&ask(&state, ZoneRequest::Promote { name, yes, lossless }).await?).pop();
     if yes {
         return Ok(Json(answer));
     }
@@ -46,11 +46,11 @@ pub(super) async fn promote(
 }
 
 /// Returns the zone status of all applications, or nothing if the cluster does not answer quickly.
-pub(super) async fn for_monitoring(state: &Front, overview: &Overview) -> Vec<ZoneDoc> {
+pub(super) async fn for_monitoring(state: &ApiState, overview: &Overview) -> Vec<ZoneDoc> {
     if !overview.has_zones || !overview.is_current {
         return Vec::new();
     }
-    let replies = timeout(MONITORING_TIMEOUT, ask(state, ZoneAsk::Status { name: None })).await;
+    let replies = timeout(MONITORING_TIMEOUT, ask(state, ZoneRequest::Status { name: None })).await;
     let zone = |reply| match reply {
         Reply::Zone(ZoneAnswer::Zone(zone)) => Some(*zone),
         _ => None,
@@ -58,6 +58,6 @@ pub(super) async fn for_monitoring(state: &Front, overview: &Overview) -> Vec<Zo
     replies.into_iter().flatten().flatten().filter_map(zone).collect()
 }
 
-async fn ask(state: &Front, ask: ZoneAsk) -> Result<Vec<Reply>, Failure> {
+async fn ask(state: &ApiState, ask: ZoneRequest) -> Result<Vec<Reply>, Failure> {
     state.run_request(Request::Zone { ask }).await
 }

@@ -19,8 +19,8 @@ use super::stops::{self, Force, Wait};
 use super::text::{column, short, utc};
 use super::{backup, deploy, health, transfers};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange, OwnerDoc};
-use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest, NodeChange, OwnerDoc};
+use quorate_control::protocol::deploy::{SecretDoc, StackServiceRequest};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum AppCommand {
@@ -219,61 +219,61 @@ pub(super) async fn run(
         AppCommand::Apply { file, wait, without } => {
             return deploy::apply(data, &file, without, wait, out).await.map(success);
         }
-        AppCommand::History(AppName { name }) => AppAsk::History { name },
+        AppCommand::History(AppName { name }) => AppRequest::History { name },
         AppCommand::Migrate(it) => return exec::migrate(data, it).await,
         AppCommand::Everyday(it) => return Box::pin(everyday::run(data, it, out)).await,
         AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),
         AppCommand::Volume(command) => command.request()?,
-        AppCommand::List => AppAsk::Status { name: None },
-        AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
-        AppCommand::Show(AppName { name }) => AppAsk::Show { name },
-        AppCommand::Explain(AppName { name }) => AppAsk::Explain { name },
+        AppCommand::List => AppRequest::Status { name: None },
+        AppCommand::Status { name } | AppCommand::Check { name } => AppRequest::Status { name },
+        AppCommand::Show(AppName { name }) => AppRequest::Show { name },
+        AppCommand::Explain(AppName { name }) => AppRequest::Explain { name },
         AppCommand::Usage { name, service: Some(service) } => {
-            AppAsk::Service { name, service, ask: ServiceAsk::Usage }
+            AppRequest::Service { name, service, ask: StackServiceRequest::Usage }
         }
-        AppCommand::Usage { name, .. } => AppAsk::Usage { name },
+        AppCommand::Usage { name, .. } => AppRequest::Usage { name },
         AppCommand::Export { name, directory } => {
-            AppAsk::ExportStack { name, to: absolute(directory)? }
+            AppRequest::ExportStack { name, to: absolute(directory)? }
         }
-        AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
-        AppCommand::Traffic(AppName { name }) => AppAsk::Traffic { name },
+        AppCommand::Owner { name, key } => AppRequest::Owner { name, key: key.as_bytes().into() },
+        AppCommand::Traffic(AppName { name }) => AppRequest::Traffic { name },
         AppCommand::Move { name, node, wait, until_ready } => {
-            let request = AppAsk::Move { name: name.clone(), node: node.clone() };
+            let request = AppRequest::Move { name: name.clone(), node: node.clone() };
             stops::request(data, (name.clone(), request), wait, out).await?;
             if !until_ready {
                 return Ok(success(()));
             }
-            AppAsk::AwaitReady { name, node: Some(node) }
+            AppRequest::AwaitReady { name, node: Some(node) }
         }
-        AppCommand::Renew(AppName { name }) => AppAsk::Renew { name },
+        AppCommand::Renew(AppName { name }) => AppRequest::Renew { name },
         AppCommand::Rebalance { dry_run } => {
-            let request = AppAsk::Rebalance { dry_run };
+            let request = AppRequest::Rebalance { dry_run };
             return stops::accompany(data, (None, None), request, Force::default(), out)
                 .await
                 .map(success);
         }
         AppCommand::Restart { name, service: Some(service), .. } => {
-            AppAsk::Service { name, service, ask: ServiceAsk::Restart }
+            AppRequest::Service { name, service, ask: StackServiceRequest::Restart }
         }
         AppCommand::Restart { name, wait, until_ready, .. } => {
-            let request = AppAsk::Restart { name: name.clone() };
+            let request = AppRequest::Restart { name: name.clone() };
             stops::request(data, (name.clone(), request), wait, out).await?;
             if !until_ready {
                 return Ok(success(()));
             }
-            AppAsk::AwaitReady { name, node: None }
+            AppRequest::AwaitReady { name, node: None }
         }
         AppCommand::Stop { name, wait } => {
-            let request = (name.clone(), AppAsk::Stop { name });
+            let request = (name.clone(), AppRequest::Stop { name });
             return stops::request(data, request, wait, out).await.map(success);
         }
-        AppCommand::Start { name, wait: false, force } => AppAsk::Start { name, force },
+        AppCommand::Start { name, wait: false, force } => AppRequest::Start { name, force },
         AppCommand::Start { name, wait: true, force } => {
-            ask(data, wrap_request(AppAsk::Start { name: name.clone(), force }), out).await?;
-            AppAsk::AwaitReady { name, node: None }
+            ask(data, wrap_request(AppRequest::Start { name: name.clone(), force }), out).await?;
+            AppRequest::AwaitReady { name, node: None }
         }
         AppCommand::Remove { name, force } => {
-            let request = AppAsk::Remove { name: name.clone() };
+            let request = AppRequest::Remove { name: name.clone() };
             return stops::accompany(data, (Some(name), None), request, force, out)
                 .await
                 .map(success);
@@ -288,10 +288,10 @@ pub(super) async fn node(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let (node, change) = match command {
-        NodeCommand::List => return ask(data, wrap_request(AppAsk::Nodes), out).await,
+        NodeCommand::List => return ask(data, wrap_request(AppRequest::Nodes), out).await,
         NodeCommand::Status { node } => return health::node_status(data, node, out).await,
         NodeCommand::Drain { node, force } => {
-            let request = AppAsk::Node { node: node.clone(), change: NodeChange::Drain };
+            let request = AppRequest::Node { node: node.clone(), change: NodeChange::Drain };
             return stops::accompany(data, (None, Some(node)), request, force, out).await;
         }
         NodeCommand::Cordon(NodeName { node }) => (node, NodeChange::Cordon),
@@ -301,7 +301,7 @@ pub(super) async fn node(
             (node, NodeChange::Label { add: labels, remove, capacity })
         }
     };
-    ask(data, wrap_request(AppAsk::Node { node, change }), out).await
+    ask(data, wrap_request(AppRequest::Node { node, change }), out).await
 }
 
 impl Show for AppAnswer {

@@ -49,7 +49,7 @@ use super::{
     export, import, join_token, key, mirror, mount, print, proof, rollout, scrub, services,
     settings, snapshot, store, token, up, zones,
 };
-use quorate_control::protocol::{Failure, ItemDoc, NameAsk, Pattern, Reply, Request};
+use quorate_control::protocol::{Failure, ItemDoc, NameRequest, Pattern, Reply, Request};
 
 const AFTER_HELP: &str = "\
 Run `quorate help COMMAND` for a command's arguments and examples.
@@ -581,11 +581,11 @@ pub(super) async fn run(
     ask(data, request, out).await.map(success)
 }
 
-fn alias_request(who: Option<String>, name: Option<String>) -> NameAsk {
+fn alias_request(who: Option<String>, name: Option<String>) -> NameRequest {
     match (who, name) {
-        (None, _) => NameAsk::List,
-        (Some(who), Some(name)) => NameAsk::Give { who, name },
-        (Some(who), None) => NameAsk::Take { who },
+        (None, _) => NameRequest::List,
+        (Some(who), Some(name)) => NameRequest::Give { who, name },
+        (Some(who), None) => NameRequest::Take { who },
     }
 }
 

@@ -25,7 +25,7 @@ use super::text::size;
 use progress::Progress;
 use quorate_control::backup::save::{Saver, defect};
 use quorate_control::backup::{failure, increments};
-use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
+use quorate_control::protocol::backup::{BackupAnswer, BackupRequest, CreatedDoc};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 
@@ -194,7 +194,7 @@ pub(super) async fn run(
     Err(Failure::failed(interrupted))
 }
 
-async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
+async fn ask(data: &Path, request: BackupRequest) -> Result<Session, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     session.ask(Request::Backup { ask: request }).await?;
     Ok(session)
@@ -222,7 +222,7 @@ async fn create(
     let mut session = Session::open_soon(data, true).await?;
     act_as_scheduler(data, location, &mut session).await?;
     let export =
-        if passphrase.is_some() { BackupAsk::ExportWithSecrets } else { BackupAsk::Export };
+        if passphrase.is_some() { BackupRequest::ExportWithSecrets } else { BackupRequest::Export };
     let writer = Writer::create(location, passphrase, full).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
@@ -235,7 +235,7 @@ async fn create(
     let created = saver.finish(false, keep).await?;
     drop(progress);
     if created.backup.complete {
-        let record = Request::Backup { ask: BackupAsk::Record((&created).into()) };
+        let record = Request::Backup { ask: BackupRequest::Record((&created).into()) };
         // Best effort: the backup exists even if the node fails to record it.
         if session.ask(record).await.is_ok() {
             let _ = session.next().await;
@@ -266,7 +266,7 @@ async fn act_as_scheduler(
     {
         return quorate_control::session::act_as_owner(data);
     }
-    session.ask(Request::Backup { ask: BackupAsk::Status }).await?;
+    session.ask(Request::Backup { ask: BackupRequest::Status }).await?;
     while let Some(reply) = session.next().await? {
         if let Reply::Backup(BackupAnswer::Status(status)) = reply
             && status.location == Some(location.to_string())
@@ -278,7 +278,7 @@ async fn act_as_scheduler(
 }
 
 async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failure> {
-    match ask(data, BackupAsk::Run).await?.next().await? {
+    match ask(data, BackupRequest::Run).await?.next().await? {
         Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
         _ => Err(Failure::failed("the node sent an unexpected reply")),
     }

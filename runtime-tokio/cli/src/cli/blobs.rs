@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_control::blob_stream::pieces_of;
-use quorate_control::protocol::cluster::{Answer, Ask, ReadDoc};
+use quorate_control::protocol::cluster::{Answer, ClusterRequest, ReadDoc};
 use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc};
 use quorate_control::session::Session;
 use quorate_core::entry::MAX_BODY_BYTES;
@@ -131,8 +131,10 @@ async fn is_in_registry(session: &mut Session, key: Blob) -> bool {
         return false;
     }
     let timeout_ms = REGISTRY_HINT_TIMEOUT_MS;
-    let request =
-        Request::Cluster { timeout_ms, ask: Box::new(Ask::Get { key, read: ReadDoc::Local }) };
+    let request = Request::Cluster {
+        timeout_ms,
+        ask: Box::new(ClusterRequest::Get { key, read: ReadDoc::Local }),
+    };
     let lookup = async {
         session.ask(request).await.ok()?;
         session.next().await.ok()?

@@ -9,9 +9,9 @@ use nix::unistd::{getpgrp, getpid};
 
 use super::app::print::describe_restore;
 use super::zones;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
 use quorate_control::protocol::properties::Confirmation;
-use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk};
+use quorate_control::protocol::zone::{ZoneAnswer, ZoneRequest};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_platform::sys::{self, IsTerminal};
@@ -56,7 +56,7 @@ async fn confirm_restore(session: &mut Session, request: &mut Request) -> Result
     }
     require_confirmation(&message)?;
     if let Request::App { ask, .. } = request
-        && let AppAsk::Restore { yes, .. } = &mut **ask
+        && let AppRequest::Restore { yes, .. } = &mut **ask
     {
         *yes = true;
     }
@@ -73,7 +73,7 @@ async fn confirm_promotion(session: &mut Session, request: &mut Request) -> Resu
         }
     }
     require_confirmation(&message)?;
-    if let Request::Zone { ask: ZoneAsk::Promote { yes, lossless, .. } } = request {
+    if let Request::Zone { ask: ZoneRequest::Promote { yes, lossless, .. } } = request {
         // If the preview promised no data loss, the user has agreed only to a lossless promotion.
         (*yes, *lossless) = (true, keeps_all);
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::definition::Definition;
@@ -83,7 +83,7 @@ async fn submit_definition(
     let (definition, latest) = prepare(data, path, dry_run).await?;
 
     loop {
-        let request = AppAsk::Deploy {
+        let request = AppRequest::Deploy {
             definition: Box::new(definition.clone()),
             without: without.clone(),
             origin: origin.clone(),
@@ -132,7 +132,11 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
 }
 
 /// Sends the request for a deploy. Returns its number, unless there is nothing to follow.
-async fn submit(data: &Path, request: AppAsk, out: &mut Output) -> Result<Option<u64>, Failure> {
+async fn submit(
+    data: &Path,
+    request: AppRequest,
+    out: &mut Output,
+) -> Result<Option<u64>, Failure> {
     let mut number = None;
     let note_number = |answer: &AppAnswer| {
         if let AppAnswer::Deploy(deploy) = answer {
@@ -153,7 +157,7 @@ pub(super) async fn apply(
     let name = &definition.name;
 
     loop {
-        let request = AppAsk::Apply {
+        let request = AppRequest::Apply {
             definition: Box::new(definition.clone()),
             without: without.clone(),
             expected: Some(latest),
@@ -175,7 +179,7 @@ pub(super) async fn apply(
 /// Sends a request that replaces an application's definition, and with `waits` follows the result.
 pub(super) async fn change(
     data: &Path,
-    (name, request): (&Name, AppAsk),
+    (name, request): (&Name, AppRequest),
     waits: bool,
     out: &mut Output,
 ) -> Result<(), Failure> {
@@ -186,7 +190,8 @@ pub(super) async fn change(
 /// Returns the number of the application's latest deploy, or 0.
 async fn latest_number(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    let history = session.last_reply(wrap_request(AppAsk::History { name: name.clone() })).await;
+    let history =
+        session.last_reply(wrap_request(AppRequest::History { name: name.clone() })).await;
     let number = match history {
         Ok(Some(Reply::App(AppAnswer::History { deploys, .. }))) => {
             deploys.first().map(|it| it.number)
@@ -201,7 +206,7 @@ async fn latest_number(data: &Path, name: &Name) -> Result<u64, Failure> {
 /// Sends a request, and prints each reply as it arrives.
 async fn stream(
     data: &Path,
-    request: AppAsk,
+    request: AppRequest,
     mut inspect: impl FnMut(&AppAnswer),
     out: &mut Output,
 ) -> Result<(), Failure> {
@@ -230,7 +235,7 @@ async fn follow(
 ) -> Result<(), Failure> {
     let mut silent_since = None;
     loop {
-        let request = AppAsk::AwaitDeploy { name: name.clone(), number };
+        let request = AppRequest::AwaitDeploy { name: name.clone(), number };
         let Err(failure) = stream(data, request, |_| silent_since = None, out).await else {
             return Ok(());
         };
@@ -261,7 +266,7 @@ fn print_last_lines(failure: &Failure, out: &Output) {
 pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     let status =
-        session.last_reply(wrap_request(AppAsk::Status { name: Some(name.clone()) })).await?;
+        session.last_reply(wrap_request(AppRequest::Status { name: Some(name.clone()) })).await?;
     session.close().await?;
     match status {
         Some(Reply::App(AppAnswer::App(app))) if let Some(at_ms) = app.deployment.release_ms => {

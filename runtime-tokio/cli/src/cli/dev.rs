@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use quorate_control::dev::{default_directory, request};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::dev::DevAsk;
+use quorate_control::protocol::dev::DevRequest;
 
 use super::output::Output;
 pub(super) use supervisor::NAMES;
@@ -74,13 +74,13 @@ pub(super) async fn run(data: &Path, dev: Dev, output: &mut Output) -> Result<()
         None => return supervisor::run(&dir, dev.fresh, dev.sample, dev.port, output).await,
         Some(DevCommand::On(args)) => return run_on_node(&dir, &args, output.is_json()).await,
         Some(DevCommand::Stop) => return supervisor::stop(&dir, output).await,
-        Some(DevCommand::Status) => DevAsk::Status,
-        Some(DevCommand::Kill(target)) => DevAsk::Kill(target.node),
-        Some(DevCommand::Start(target)) => DevAsk::Start(target.node),
-        Some(DevCommand::Pause(target)) => DevAsk::Pause(target.node),
-        Some(DevCommand::Resume(target)) => DevAsk::Resume(target.node),
-        Some(DevCommand::Partition(target)) => DevAsk::Partition(target.node),
-        Some(DevCommand::Heal) => DevAsk::Heal,
+        Some(DevCommand::Status) => DevRequest::Status,
+        Some(DevCommand::Kill(target)) => DevRequest::Kill(target.node),
+        Some(DevCommand::Start(target)) => DevRequest::Start(target.node),
+        Some(DevCommand::Pause(target)) => DevRequest::Pause(target.node),
+        Some(DevCommand::Resume(target)) => DevRequest::Resume(target.node),
+        Some(DevCommand::Partition(target)) => DevRequest::Partition(target.node),
+        Some(DevCommand::Heal) => DevRequest::Heal,
     };
     supervisor::show(&request(&dir, &operation).await?, output)
 }
@@ -100,7 +100,7 @@ async fn run_on_node(dir: &Path, args: &[OsString], json: bool) -> Result<(), Fa
         );
         return Err(Failure::usage(message));
     };
-    request(dir, &DevAsk::Status).await?;
+    request(dir, &DevRequest::Status).await?;
     let mut command = std::process::Command::new(std::env::current_exe().map_err(failed)?);
     command.env("QUORATE_DATA", dir.join(node)).args(json.then_some("--json"));
     Err(failed(command.args(args).exec()))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_app_host::services::prometheus::keep_file;
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 use quorate_control::names;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
@@ -54,27 +54,27 @@ pub(super) struct Discovery {
 impl Discovery {
     pub(super) async fn open(
         wanted: &DiscoveryConfig,
-        hosted: Hosted,
+        handles: NodeHandles,
     ) -> Result<Discovery, Failure> {
-        let etcd = etcd::Running::start(wanted.etcd.clone(), hosted.clone()).await?;
+        let etcd = etcd::Running::start(wanted.etcd.clone(), handles.clone()).await?;
         let mut discovery = Discovery { etcd, ..Discovery::default() };
         match wanted.ingress.clone() {
-            Some(options) => discovery.ingress = ingress::Running::start(options, &hosted).await?,
-            None => drop(task::spawn(ingress::withdraw(hosted.node.clone()))),
+            Some(options) => discovery.ingress = ingress::Running::start(options, &handles).await?,
+            None => drop(task::spawn(ingress::withdraw(handles.node.clone()))),
         }
         if wanted.lan {
-            let listens = hosted.node.listens().unwrap_or_default();
+            let listens = handles.node.listens().unwrap_or_default();
             let lan = LanDiscovery::open(listens).map_err(|error| {
                 let message = format!("cannot start LAN discovery: {error}");
                 Failure::new(Code::Listen, message)
             })?;
-            let looking = task::spawn(lan.serve(hosted.node.clone()));
+            let looking = task::spawn(lan.serve(handles.node.clone()));
             discovery._lan = Some(AbortOnDropHandle::new(looking));
         }
-        let Some(services) = hosted.services.clone() else { return Ok(discovery) };
+        let Some(services) = handles.services.clone() else { return Ok(discovery) };
         if let Some(address) = &wanted.dns {
             let (tx, nodes) = watch::channel(Nodes::new());
-            let refreshing = task::spawn(refresh_nodes(hosted.node.clone(), tx));
+            let refreshing = task::spawn(refresh_nodes(handles.node.clone(), tx));
             discovery._nodes = Some(AbortOnDropHandle::new(refreshing));
             let opened = Server::open_with_nodes(address, services.known(), nodes).await;
             discovery.dns = Some(opened.map_err(|error| {
@@ -88,7 +88,7 @@ impl Discovery {
             discovery._file = Some(AbortOnDropHandle::new(saver));
         }
         if let Some(address) = &wanted.consul {
-            discovery.consul = Door::open_for_consul(address.clone(), hosted).await?;
+            discovery.consul = Door::open_for_consul(address.clone(), handles).await?;
         }
         Ok(discovery)
     }

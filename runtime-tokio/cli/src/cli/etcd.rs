@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 use quorate_control::joining::JoinConfig;
 use quorate_control::protocol::Failure;
 #[cfg(feature = "etcd")]
@@ -152,14 +152,14 @@ pub(super) fn verify_snapshot(options: &Options, data: &Path) -> Result<(), Fail
 impl Running {
     pub(super) async fn start(
         options: Option<Options>,
-        hosted: Hosted,
+        handles: NodeHandles,
     ) -> Result<Running, Failure> {
         use quorate_etcd::Server;
         let Some(options) = options else {
-            task::spawn(Server::withdraw(hosted.node));
+            task::spawn(Server::withdraw(handles.node));
             return Ok(Running::default());
         };
-        Ok(Running { server: Some(Server::open_with(options, hosted).await?) })
+        Ok(Running { server: Some(Server::open_with(options, handles).await?) })
     }
 
     /// Calls `on_ready` once clients are served. Returns when the node has to stop.
@@ -199,7 +199,10 @@ pub(super) fn verify_snapshot(_: &Options, _: &Path) -> Result<(), Failure> {
 
 #[cfg(not(feature = "etcd"))]
 impl Running {
-    pub(super) async fn start(options: Option<Options>, _: Hosted) -> Result<Running, Failure> {
+    pub(super) async fn start(
+        options: Option<Options>,
+        _: NodeHandles,
+    ) -> Result<Running, Failure> {
         options.map_or(Ok(Running {}), |_| Err(missing()))
     }
 

@@ -10,7 +10,7 @@ use quorate_core::apps::values::Name;
 use super::input::value_or_stdin;
 use super::output::{Output, Show};
 use super::text::line;
-use quorate_control::protocol::event::{EventAnswer, EventAsk, EventNews};
+use quorate_control::protocol::event::{EventAnswer, EventNews, EventRequest};
 use quorate_control::protocol::{Failure, Request};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -51,13 +51,13 @@ pub(super) fn request(command: EventCommand) -> Result<Request, Failure> {
     let request = match command {
         EventCommand::Publish { subject, value, app } => {
             let app = app.or_else(|| std::env::var("QUORATE_APP").ok()?.parse().ok());
-            EventAsk::Publish { subject, value: value_or_stdin(value, MAX_VALUE_BYTES)?, app }
+            EventRequest::Publish { subject, value: value_or_stdin(value, MAX_VALUE_BYTES)?, app }
         }
         EventCommand::Listen { mut subjects, apps, .. } => {
             if subjects.is_empty() {
                 subjects.push(Pattern::all());
             }
-            EventAsk::Listen { subjects, apps }
+            EventRequest::Listen { subjects, apps }
         }
     };
     Ok(Request::Event { ask: request })

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Subcommand};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppAsk;
-use quorate_control::protocol::deploy::ServiceAsk;
+use quorate_control::protocol::app::AppRequest;
+use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_core::apps::values::Name;
 
 use super::app::volume::absolute;
@@ -99,12 +99,14 @@ pub(super) async fn run(
             }
             let name = application(data, name).await?;
             match (job, service) {
-                _ if access => AppAsk::AccessLog { name, lines, node, follow },
-                (Some(job), _) => AppAsk::JobLogs { name, job, lines, node },
-                (None, Some(service)) => {
-                    AppAsk::Service { name, service, ask: ServiceAsk::Logs { lines, node, follow } }
-                }
-                (None, None) => AppAsk::Logs { name, lines, node, follow },
+                _ if access => AppRequest::AccessLog { name, lines, node, follow },
+                (Some(job), _) => AppRequest::JobLogs { name, job, lines, node },
+                (None, Some(service)) => AppRequest::Service {
+                    name,
+                    service,
+                    ask: StackServiceRequest::Logs { lines, node, follow },
+                },
+                (None, None) => AppRequest::Logs { name, lines, node, follow },
             }
         }
         EverydayCommand::Exec(it) => {
@@ -114,8 +116,8 @@ pub(super) async fn run(
         EverydayCommand::Rollback { name, number, wait } => {
             let (name, number) = rollback_target(data, name, number).await?;
             let request = match number {
-                Some(number) => AppAsk::RollbackTo { name: name.clone(), number },
-                None => AppAsk::Rollback { name: name.clone() },
+                Some(number) => AppRequest::RollbackTo { name: name.clone(), number },
+                None => AppRequest::Rollback { name: name.clone() },
             };
             return deploy::change(data, (&name, request), wait, out).await.map(success);
         }
@@ -124,7 +126,7 @@ pub(super) async fn run(
             let at =
                 if before_release { Some(deploy::release_time(data, &name).await?) } else { at };
             let from = from.map(absolute).transpose()?;
-            AppAsk::Restore { name, database, at_ms: at, from, yes }
+            AppRequest::Restore { name, database, at_ms: at, from, yes }
         }
     };
     ask_app(data, request, out).await.map(success)

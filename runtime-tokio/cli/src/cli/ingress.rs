@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 #[cfg(feature = "ingress")]
 use quorate_control::protocol::Code;
 use quorate_control::protocol::Failure;
@@ -41,7 +41,7 @@ pub(super) struct Running {
 
 impl Running {
     #[cfg(feature = "ingress")]
-    pub(super) async fn start(options: Options, hosted: &Hosted) -> Result<Running, Failure> {
+    pub(super) async fn start(options: Options, handles: &NodeHandles) -> Result<Running, Failure> {
         use quorate_ingress::{Config, Ingress, StartError};
 
         let mut config = Config::default();
@@ -50,14 +50,14 @@ impl Running {
         config.proxies = options.proxies;
         config.proxy_headers = options.proxy_headers;
         config.proxy_protocol = options.proxy_protocol;
-        config.access_logs = Some(hosted.data.join(quorate_app_host::instances::access_log::DIR));
+        config.access_logs = Some(handles.data.join(quorate_app_host::instances::access_log::DIR));
         config.acme_binding = options.acme_binding;
         config.acme_directory = options.acme_directory;
         config.acme_ca = options.acme_ca;
         config.acme_email = options.acme_email;
-        let instances = hosted.instances.clone().expect("a running node has instances");
+        let instances = handles.instances.clone().expect("a running node has instances");
         let ingress =
-            Ingress::start(config, hosted.node.clone(), instances).await.map_err(|error| {
+            Ingress::start(config, handles.node.clone(), instances).await.map_err(|error| {
                 let code = if matches!(error, StartError::Listen(..)) {
                     Code::Listen
                 } else {
@@ -69,7 +69,7 @@ impl Running {
     }
 
     #[cfg(not(feature = "ingress"))]
-    pub(super) async fn start(_: Options, _: &Hosted) -> Result<Running, Failure> {
+    pub(super) async fn start(_: Options, _: &NodeHandles) -> Result<Running, Failure> {
         Err(Failure::usage("this binary was built without the feature `ingress`"))
     }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use clap::Subcommand;
 use quorate_control::date::now_ms;
 use quorate_control::protocol::Request;
-use quorate_control::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
+use quorate_control::protocol::joining::{
+    JoinRole, JoinTokenAnswer, JoinTokenDoc, JoinTokenRequest,
+};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use super::output::{Output, Show};
@@ -36,10 +38,10 @@ pub(super) fn request(command: JoinTokenCommand) -> Request {
     let request = match command {
         JoinTokenCommand::Create { expires, role } => {
             let lifetime_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
-            JoinTokenAsk::Create { lifetime_ms, role }
+            JoinTokenRequest::Create { lifetime_ms, role }
         }
-        JoinTokenCommand::List => JoinTokenAsk::List,
-        JoinTokenCommand::Revoke { id } => JoinTokenAsk::Revoke { id },
+        JoinTokenCommand::List => JoinTokenRequest::List,
+        JoinTokenCommand::Revoke { id } => JoinTokenRequest::Revoke { id },
     };
     Request::JoinToken { ask: request }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use clap::{Subcommand, ValueEnum};
 use quorate_control::failures::data_dir_failure;
 use quorate_control::keys::file_failure;
-use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, KeysDoc, RotatedDoc};
+use quorate_control::protocol::key::{
+    DecisionDoc, KeyAnswer, KeyDoc, KeyRequest, KeysDoc, RotatedDoc,
+};
 use quorate_control::protocol::{Blob, Failure, Request};
 use quorate_control::session::act_as_owner;
 use quorate_core::machine::NodeId;
@@ -95,16 +97,16 @@ pub(super) async fn run(
             act_as_owner(data)?;
             return protect(data, with, recovery_code_file.as_deref(), output);
         }
-        KeyCommand::Status => KeyAsk::Status,
+        KeyCommand::Status => KeyRequest::Status,
         KeyCommand::Rotate { window } => {
-            KeyAsk::Rotate { window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX) }
+            KeyRequest::Rotate { window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX) }
         }
         KeyCommand::Revoke { node, since, with_key } => {
             let key_file = with_key.map(|file| input::read(&file, MAX_INPUT_BYTES)).transpose()?;
-            KeyAsk::Revoke { node, since_ms: since, key_file: key_file.map(Blob) }
+            KeyRequest::Revoke { node, since_ms: since, key_file: key_file.map(Blob) }
         }
-        KeyCommand::Approve { request } => KeyAsk::Approve { request },
-        KeyCommand::Forget { node } => KeyAsk::Forget { node },
+        KeyCommand::Approve { request } => KeyRequest::Approve { request },
+        KeyCommand::Forget { node } => KeyRequest::Forget { node },
     };
     ask(data, Request::Key { ask: request }, output).await
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_control::protocol::cluster::{Answer, Ask, ReadDoc};
+use quorate_control::protocol::cluster::{Answer, ClusterRequest, ReadDoc};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_core::apps::record::APPS;
@@ -79,7 +79,7 @@ impl Suspect {
         let mut session = Session::open(data, true).await?;
         // A local read needs no quorum, which the commands for keys do not need either.
         let key = Blob(format!("{APPS}{}", self.name).into_bytes());
-        let ask = Box::new(Ask::Get { key, read: ReadDoc::Local });
+        let ask = Box::new(ClusterRequest::Get { key, read: ReadDoc::Local });
         let record =
             session.last_reply(Request::Cluster { timeout_ms: READ_TIMEOUT_MS, ask }).await?;
         let is_application = matches!(record, Some(Reply::Cluster(Answer::Item(_))));

@@ -15,15 +15,15 @@ use tokio::task::spawn_blocking;
 use super::terminal::{self, Escaping, printable};
 use super::text::with_names;
 use super::wording;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc};
-use quorate_control::protocol::event::{EventAnswer, EventAsk, EventNews};
-use quorate_control::protocol::joining::JoinTokenAsk;
-use quorate_control::protocol::mirror::MirrorAsk;
-use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk};
-use quorate_control::protocol::service::{ServiceAnswer, ServiceAsk, ServiceChange};
-use quorate_control::protocol::token::TokenAsk;
-use quorate_control::protocol::zone::ZoneAsk;
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
+use quorate_control::protocol::cluster::{Answer, ChangeDoc, ClusterRequest};
+use quorate_control::protocol::event::{EventAnswer, EventNews, EventRequest};
+use quorate_control::protocol::joining::JoinTokenRequest;
+use quorate_control::protocol::mirror::MirrorRequest;
+use quorate_control::protocol::rollout::{RolloutAnswer, RolloutRequest};
+use quorate_control::protocol::service::{ServiceAnswer, ServiceChange, ServiceRequest};
+use quorate_control::protocol::token::TokenRequest;
+use quorate_control::protocol::zone::ZoneRequest;
 use quorate_control::protocol::{Code, Failure, Reply, Request, UpdateDoc, VersionDoc};
 use quorate_platform::sys::{self, IsTerminal};
 
@@ -131,50 +131,53 @@ impl Output {
         self.shows = match request {
             Request::Get { .. } => OutputKind::Value,
             Request::Watch { .. }
-            | Request::Rollout { ask: RolloutAsk::Watch }
-            | Request::Event { ask: EventAsk::Listen { .. } }
-            | Request::Service { ask: ServiceAsk::Watch { .. }, .. } => OutputKind::Stream,
+            | Request::Rollout { ask: RolloutRequest::Watch }
+            | Request::Event { ask: EventRequest::Listen { .. } }
+            | Request::Service { ask: ServiceRequest::Watch { .. }, .. } => OutputKind::Stream,
             Request::Heads { .. } => OutputKind::Heads,
-            Request::Mirror { ask: MirrorAsk::Plan { .. } | MirrorAsk::Collect { .. } } => {
+            Request::Mirror { ask: MirrorRequest::Plan { .. } | MirrorRequest::Collect { .. } } => {
                 OutputKind::Perhaps("nothing to evict")
             }
-            Request::Mirror { ask: MirrorAsk::History } => {
+            Request::Mirror { ask: MirrorRequest::History } => {
                 OutputKind::Perhaps("nothing has been evicted")
             }
-            Request::Token { ask: TokenAsk::List } => OutputKind::Perhaps("there are no tokens"),
-            Request::JoinToken { ask: JoinTokenAsk::List } => {
+            Request::Token { ask: TokenRequest::List } => {
+                OutputKind::Perhaps("there are no tokens")
+            }
+            Request::JoinToken { ask: JoinTokenRequest::List } => {
                 OutputKind::Perhaps("there are no join tokens")
             }
             Request::App { ask, .. } => match **ask {
-                AppAsk::Status { name: None } => OutputKind::Perhaps(
+                AppRequest::Status { name: None } => OutputKind::Perhaps(
                     "there are no applications: `quorate app apply FILE` defines one",
                 ),
-                AppAsk::Secrets => {
+                AppRequest::Secrets => {
                     OutputKind::Perhaps("there are no secrets: `quorate secret set NAME` sets one")
                 }
-                AppAsk::Logs { follow: true, .. } | AppAsk::AccessLog { follow: true, .. } => {
-                    OutputKind::Stream
-                }
-                AppAsk::AccessLog { .. } => OutputKind::Perhaps("there are no requests yet"),
-                AppAsk::Nodes => {
+                AppRequest::Logs { follow: true, .. }
+                | AppRequest::AccessLog { follow: true, .. } => OutputKind::Stream,
+                AppRequest::AccessLog { .. } => OutputKind::Perhaps("there are no requests yet"),
+                AppRequest::Nodes => {
                     OutputKind::Perhaps("no node is running applications, because none are defined")
                 }
                 _ => OutputKind::Rows,
             },
-            Request::Zone { ask: ZoneAsk::Status { name: None } } => OutputKind::Perhaps(
+            Request::Zone { ask: ZoneRequest::Status { name: None } } => OutputKind::Perhaps(
                 "no application is replicated to another zone: `quorate zone invite APP` invites a standby zone",
             ),
-            Request::Service { ask: ServiceAsk::Find { wanted }, .. }
+            Request::Service { ask: ServiceRequest::Find { wanted }, .. }
                 if wanted.service.is_none() =>
             {
                 OutputKind::AllServices
             }
-            Request::Service { ask: ServiceAsk::List, .. } => OutputKind::Perhaps(
+            Request::Service { ask: ServiceRequest::List, .. } => OutputKind::Perhaps(
                 "there are no services: declare one in an application's definition, or use `quorate service register`",
             ),
             Request::Cluster { ask, .. } => match **ask {
-                Ask::Get { .. } => OutputKind::Value,
-                Ask::Watch { .. } | Ask::WatchRange { .. } => OutputKind::Stream,
+                ClusterRequest::Get { .. } => OutputKind::Value,
+                ClusterRequest::Watch { .. } | ClusterRequest::WatchRange { .. } => {
+                    OutputKind::Stream
+                }
                 _ => OutputKind::Rows,
             },
             _ => OutputKind::Rows,

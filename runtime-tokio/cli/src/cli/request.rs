@@ -10,8 +10,8 @@ use super::consent::consent;
 use super::health;
 use super::output::{Output, note, stdout_closed};
 use super::text::{has_id, show_names};
-use quorate_control::protocol::cluster::Ask;
-use quorate_control::protocol::{CheckDoc, Code, Failure, NameAsk, Reply, Request};
+use quorate_control::protocol::cluster::ClusterRequest;
+use quorate_control::protocol::{CheckDoc, Code, Failure, NameRequest, Reply, Request};
 use quorate_control::session::Session;
 
 /// Extra time to wait for a reply after the request's own deadline.
@@ -62,7 +62,10 @@ async fn exchange(data: &Path, mut request: Request, output: &mut Output) -> Res
     // applies to each page of a list separately.
     let limit = match &request {
         Request::Cluster { ask, .. }
-            if matches!(**ask, Ask::Watch { .. } | Ask::WatchRange { .. }) =>
+            if matches!(
+                **ask,
+                ClusterRequest::Watch { .. } | ClusterRequest::WatchRange { .. }
+            ) =>
         {
             None
         }
@@ -115,7 +118,9 @@ fn shows_ids(request: &Request) -> bool {
         | Request::Service { .. }
         | Request::Zone { .. }
         | Request::Rollout { .. } => true,
-        Request::Cluster { ask, .. } => matches!(**ask, Ask::Status | Ask::Name { .. }),
+        Request::Cluster { ask, .. } => {
+            matches!(**ask, ClusterRequest::Status | ClusterRequest::Name { .. })
+        }
         _ => false,
     }
 }
@@ -123,7 +128,7 @@ fn shows_ids(request: &Request) -> bool {
 /// Loads the node's aliases so that they are printed next to ids. Only an unreachable node is an error,
 /// since ids can be printed without them.
 pub(super) async fn load_aliases(session: &mut Session) -> Result<(), Failure> {
-    session.ask(Request::Names { ask: NameAsk::List }).await?;
+    session.ask(Request::Names { ask: NameRequest::List }).await?;
     let mut names = Vec::new();
     loop {
         match session.next().await {

@@ -10,7 +10,7 @@ use quorate_runtime_tokio::node::stores::{CLOSED_FILE, FIRST, Opened, Stores};
 use tokio_util::sync::CancellationToken;
 use tracing::{info_span, warn};
 
-use quorate_control::handles::{Hosted, Provers};
+use quorate_control::handles::{NodeHandles, Provers};
 use quorate_control::protocol::Failure;
 use quorate_control::server::Server;
 
@@ -40,8 +40,8 @@ pub(super) async fn serve_secondary_stores(
             let span = info_span!("store", store = name);
             match span.in_scope(|| Server::open(&data, Progress::default())) {
                 Ok(server) => {
-                    let hosted = Hosted::further(node.clone(), data.clone(), first.clone());
-                    server.serve(hosted.with_provers(&provers));
+                    let handles = NodeHandles::further(node.clone(), data.clone(), first.clone());
+                    server.serve(handles.with_provers(&provers));
                     served.insert(data, (node, server));
                 }
                 Err(error) => {

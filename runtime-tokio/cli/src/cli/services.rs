@@ -10,7 +10,9 @@ use quorate_core::apps::values::{Name, Ready, Span};
 
 use super::output::{Output, OutputKind, Show};
 use super::text::{column, line};
-use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk, ServiceChange};
+use quorate_control::protocol::service::{
+    InstanceDoc, ServiceAnswer, ServiceChange, ServiceRequest,
+};
 use quorate_control::protocol::{Blob, Failure, Request};
 
 /// Timeout for each request to the cluster, in milliseconds.
@@ -100,20 +102,20 @@ pub(super) fn request(command: ServiceCommand) -> Request {
     let wanted =
         |service, InstanceLabels { tags, meta }, is_well| Filter { service, tags, meta, is_well };
     let request = match command {
-        ServiceCommand::List => ServiceAsk::List,
+        ServiceCommand::List => ServiceRequest::List,
         ServiceCommand::Find { service, with, all } => {
-            ServiceAsk::Find { wanted: wanted(service, with, !all) }
+            ServiceRequest::Find { wanted: wanted(service, with, !all) }
         }
         ServiceCommand::Watch { service, with, .. } => {
-            ServiceAsk::Watch { wanted: wanted(service, with, false) }
+            ServiceRequest::Watch { wanted: wanted(service, with, false) }
         }
         ServiceCommand::Register(register) => {
             let Register { service, port, id, with, address, check, ttl } = *register;
             let (tags, meta) = (with.tags.into_iter().collect(), with.meta.into_iter().collect());
             let registration = Registration { port, tags, meta, address, check, ttl };
-            ServiceAsk::Register { service, id, registration: Box::new(registration) }
+            ServiceRequest::Register { service, id, registration: Box::new(registration) }
         }
-        ServiceCommand::Deregister { service, id } => ServiceAsk::Deregister { service, id },
+        ServiceCommand::Deregister { service, id } => ServiceRequest::Deregister { service, id },
     };
     Request::Service { timeout_ms: TIMEOUT_MS, ask: request }
 }

@@ -15,7 +15,7 @@ use super::destination::{Destination, Readers};
 use super::input::open;
 use super::output::{Output, Show};
 use super::progress::bar;
-use quorate_control::protocol::snapshot::{SnapshotAnswer, SnapshotAsk};
+use quorate_control::protocol::snapshot::{SnapshotAnswer, SnapshotRequest};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 
@@ -56,7 +56,7 @@ pub(super) async fn run(
 
 /// Writes the snapshot. Returns `None` if it went to stdout, where no summary may be printed.
 async fn save(path: &Path, session: &mut Session) -> Result<Option<SnapshotAnswer>, Failure> {
-    session.ask(Request::Snapshot { ask: SnapshotAsk::Save }).await?;
+    session.ask(Request::Snapshot { ask: SnapshotRequest::Save }).await?;
     let Some(mut reply) = session.next().await? else { return Err(no_answer()) };
     let cannot = |error: io::Error| io_failure(path, &error);
     let file = Destination::open(path, Readers::Nobody).map_err(cannot)?;
@@ -99,7 +99,7 @@ async fn load(path: &Path, session: &mut Session) -> Result<SnapshotAnswer, Fail
     if loaded.is_err() && taken.is_some() {
         // End the load so that the node resumes syncing with its peers. The error is returned
         // below.
-        if session.ask(Request::Snapshot { ask: SnapshotAsk::End }).await.is_ok() {
+        if session.ask(Request::Snapshot { ask: SnapshotRequest::End }).await.is_ok() {
             let _ = session.next().await;
         }
     }
@@ -134,7 +134,7 @@ async fn load_parts(
             Err(error) => return Err(io_failure(path, &error)),
         };
         bar.inc(part.len() as u64);
-        let request = SnapshotAsk::Load { part: Blob(part) };
+        let request = SnapshotRequest::Load { part: Blob(part) };
         session.ask(Request::Snapshot { ask: request }).await?;
         while let Some(reply) = session.next().await.map_err(|why| named(path, why))? {
             if let Reply::Snapshot(SnapshotAnswer::Taken { entries: here, of: all }) = reply {

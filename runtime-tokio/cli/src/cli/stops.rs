@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_control::protocol::app::{AppAnswer, AppAsk, StopDoc, StopState};
+use quorate_control::protocol::app::{AppAnswer, AppRequest, StopDoc, StopState};
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::values::Name;
@@ -68,7 +68,7 @@ struct Follower<'a> {
 /// Sends a request that only records a stop of `name`, and waits for that stop.
 pub(super) async fn request(
     data: &Path,
-    (name, request): (Name, AppAsk),
+    (name, request): (Name, AppRequest),
     wait: Wait,
     out: &mut Output,
 ) -> Result<(), Failure> {
@@ -92,7 +92,7 @@ pub(super) async fn request(
 pub(super) async fn accompany(
     data: &Path,
     (name, node): (Option<Name>, Option<String>),
-    request: AppAsk,
+    request: AppRequest,
     force: Force,
     out: &mut Output,
 ) -> Result<(), Failure> {
@@ -143,7 +143,7 @@ impl<'a> Follower<'a> {
 
     async fn read(&self) -> Result<Vec<(String, StopDoc)>, Failure> {
         let mut session = Session::open(self.data, true).await?;
-        session.ask(wrap_request(AppAsk::Status { name: self.name.clone() })).await?;
+        session.ask(wrap_request(AppRequest::Status { name: self.name.clone() })).await?;
         let mut stops = Vec::new();
         while let Some(reply) = session.next().await? {
             if let Reply::App(AppAnswer::App(app)) = reply {
@@ -185,7 +185,7 @@ impl<'a> Follower<'a> {
         }
         let is_forceable = |(_, it): &(String, StopDoc)| it.at_ms.is_some() && !it.forced;
         if self.force && (is_removed || self.unfinished().any(is_forceable)) {
-            let force = AppAsk::ForceStop { name: self.name.clone(), node: self.node.clone() };
+            let force = AppRequest::ForceStop { name: self.name.clone(), node: self.node.clone() };
             Session::open(self.data, true).await?.last_reply(wrap_request(force)).await?;
         }
         self.print_progress();

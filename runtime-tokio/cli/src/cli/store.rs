@@ -13,7 +13,7 @@ use super::snapshot::SnapshotCommand;
 use super::text::short;
 use quorate_control::date::utc;
 use quorate_control::protocol::store::{
-    NewcomersDoc, PlanDoc, SealingDoc, StoreAnswer, StoreAsk, StoreDoc,
+    NewcomersDoc, PlanDoc, SealingDoc, StoreAnswer, StoreDoc, StoreRequest,
 };
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
@@ -87,7 +87,7 @@ impl StoreCommand {
 pub(super) async fn missing(data: &Path, name: &str) -> Failure {
     let mut comes = false;
     if let Ok(mut session) = Session::open(data, true).await
-        && session.ask(Request::Store { ask: StoreAsk::List }).await.is_ok()
+        && session.ask(Request::Store { ask: StoreRequest::List }).await.is_ok()
     {
         while let Ok(Some(reply)) = session.next().await {
             if let Reply::Store(StoreAnswer::Listed(store)) = reply {
@@ -116,22 +116,22 @@ pub(super) fn request(command: StoreCommand) -> Request {
         StoreCommand::Prune { dry_run, older_than, absent_after } => {
             let ms = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
             let (older_than_ms, absent_after_ms) = (older_than.map(ms), absent_after.map(ms));
-            StoreAsk::Prune { dry_run, absent_after_ms, older_than_ms }
+            StoreRequest::Prune { dry_run, absent_after_ms, older_than_ms }
         }
         StoreCommand::Seal { newcomers_read: NewcomersRead::All } => {
-            StoreAsk::Seal { newcomers_read: NewcomersDoc::All }
+            StoreRequest::Seal { newcomers_read: NewcomersDoc::All }
         }
         StoreCommand::Seal { newcomers_read: NewcomersRead::FromNow } => {
-            StoreAsk::Seal { newcomers_read: NewcomersDoc::FromNow }
+            StoreRequest::Seal { newcomers_read: NewcomersDoc::FromNow }
         }
         StoreCommand::Snapshot(_) => {
             unreachable!("snapshot commands are handled by the `snapshot` module")
         }
-        StoreCommand::RotateKey => StoreAsk::RotateKey,
-        StoreCommand::Status => StoreAsk::Status,
-        StoreCommand::Create { name, only_for } => StoreAsk::Create { name, only_for },
-        StoreCommand::List => StoreAsk::List,
-        StoreCommand::Archive { name } => StoreAsk::Archive { name },
+        StoreCommand::RotateKey => StoreRequest::RotateKey,
+        StoreCommand::Status => StoreRequest::Status,
+        StoreCommand::Create { name, only_for } => StoreRequest::Create { name, only_for },
+        StoreCommand::List => StoreRequest::List,
+        StoreCommand::Archive { name } => StoreRequest::Archive { name },
     };
     Request::Store { ask: request }
 }

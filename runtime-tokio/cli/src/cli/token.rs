@@ -12,7 +12,7 @@ use super::output::{Output, Show};
 use super::text::{line, utc};
 use quorate_control::date::now_ms;
 use quorate_control::owner::sign_in_link;
-use quorate_control::protocol::token::{Rate, TokenAnswer, TokenAsk, TokenDoc};
+use quorate_control::protocol::token::{Rate, TokenAnswer, TokenDoc, TokenRequest};
 use quorate_control::protocol::{Blob, Request};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -62,11 +62,11 @@ pub(super) fn request(command: TokenCommand) -> Request {
         TokenCommand::Create { name, prefix, read_only, write_only, admin, expires, rate } => {
             let ms = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
             let (prefix, lifetime_ms) = (blob(prefix), expires.map(ms));
-            TokenAsk::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate }
+            TokenRequest::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate }
         }
-        TokenCommand::List => TokenAsk::List,
-        TokenCommand::Revoke { id } => TokenAsk::Revoke { id },
-        TokenCommand::Owner { replace } => TokenAsk::Owner { replace },
+        TokenCommand::List => TokenRequest::List,
+        TokenCommand::Revoke { id } => TokenRequest::Revoke { id },
+        TokenCommand::Owner { replace } => TokenRequest::Owner { replace },
     };
     Request::Token { ask: request }
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_control::address;
 use quorate_control::failures::data_dir_failure;
-use quorate_control::handles::Hosted;
+use quorate_control::handles::NodeHandles;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::scrub;
 use quorate_control::server::Server;
@@ -81,10 +81,10 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let started = async {
         let (url, for_apps) = oneshot::channel();
         let whole = parts.start(data, progress, &leaving, for_apps).await?;
-        server.serve(whole.hosted(data));
-        let listener = start_http(&set, whole.hosted(data)).await?;
+        server.serve(whole.handles(data));
+        let listener = start_http(&set, whole.handles(data)).await?;
         drop(listener.as_ref().map(|it| url.send(it.url.clone())));
-        let discovery = Discovery::open(&set.discovery, whole.hosted(data)).await?;
+        let discovery = Discovery::open(&set.discovery, whole.handles(data)).await?;
         Ok::<_, Failure>((whole, listener, discovery))
     };
     let (whole, listener, discovery) = match started.await {
@@ -144,13 +144,13 @@ async fn save_address_changes(node: Node, data: PathBuf) {
     }
 }
 
-/// Starts the HTTP API for `hosted`, unless it is turned off.
-async fn start_http(settings: &Settings, hosted: Hosted) -> Result<Option<Door>, Failure> {
+/// Starts the HTTP API for `handles`, unless it is turned off.
+async fn start_http(settings: &Settings, handles: NodeHandles) -> Result<Option<Door>, Failure> {
     if settings.http == OFF {
         return Ok(None);
     }
     let (address, asked_for) = (settings.http.clone(), settings.http_is_explicit);
     let certificate = settings.certificate.clone();
     let listen = Listen { address, asked_for, certificate };
-    Door::open(listen, &settings.http_origins, hosted).await
+    Door::open(listen, &settings.http_origins, handles).await
 }

@@ -13,7 +13,7 @@ use super::output::{Output, Show};
 use super::text::{column, line, utc};
 use quorate_control::date::now_ms;
 use quorate_control::protocol::zone::{
-    FollowedDoc, PromoteDoc, WitnessDoc, ZoneAnswer, ZoneAsk, ZoneDoc,
+    FollowedDoc, PromoteDoc, WitnessDoc, ZoneAnswer, ZoneDoc, ZoneRequest,
 };
 use quorate_control::protocol::{Blob, Failure, Request};
 use quorate_units::format_millis;
@@ -69,18 +69,18 @@ pub(super) enum ZoneCommand {
 /// Converts a `quorate zone` command into its control request.
 pub(super) fn request(command: ZoneCommand) -> Result<Request, Failure> {
     let request = match command {
-        ZoneCommand::Invite(AppName { name }) => ZoneAsk::Invite { name },
+        ZoneCommand::Invite(AppName { name }) => ZoneRequest::Invite { name },
         ZoneCommand::Follow { ticket, file } => {
             let definition = file.map(|file| definition(&file)).transpose()?.map(Box::new);
-            ZoneAsk::Follow { ticket, definition }
+            ZoneRequest::Follow { ticket, definition }
         }
         ZoneCommand::Witness { ticket, ttl, lag } => {
-            ZoneAsk::Witness { ticket, terms: Terms { ttl, lag } }
+            ZoneRequest::Witness { ticket, terms: Terms { ttl, lag } }
         }
-        ZoneCommand::Part(AppName { name }) => ZoneAsk::Part { name },
-        ZoneCommand::Status { name } => ZoneAsk::Status { name },
+        ZoneCommand::Part(AppName { name }) => ZoneRequest::Part { name },
+        ZoneCommand::Status { name } => ZoneRequest::Status { name },
         ZoneCommand::Promote { name, yes, lossless } => {
-            ZoneAsk::Promote { name, yes: yes || lossless, lossless }
+            ZoneRequest::Promote { name, yes: yes || lossless, lossless }
         }
     };
     Ok(Request::Zone { ask: request })

@@ -140,7 +140,8 @@ impl<'a> Source<'a> {
         while !range.is_empty() {
             let session = self.engine.acquire(mode).await?;
             let node = session.store(self.store).await?.node;
-            let is_stored = |blob: Reference| node.shelf().is_some_and(|it| it.has(&blob.content));
+            let is_stored =
+                |blob: Reference| node.blob_store().is_some_and(|it| it.has(&blob.content));
             let is_remote = !self.blob.is_none_or(is_stored);
             if is_remote && mode == Mode::Local {
                 mode = Mode::Online;

@@ -37,7 +37,7 @@ impl Owner {
 
     async fn inherit(&self, orphan: Orphan) -> Result<(), Stopped> {
         let mirror = orphan.mirror;
-        let known = self.books.query(move |machine, _| {
+        let known = self.accounting.query(move |machine, _| {
             let is_chosen = machine.sides().any(|it| it.using.mirror == mirror && !it.is_inherited);
             (!is_chosen).then(|| machine.selection(&mirror))
         });
@@ -49,7 +49,7 @@ impl Owner {
                 stores.insert(store);
             }
         }
-        self.books.command(Command::Inherit { mirror, address: orphan.address, stores }).await
+        self.accounting.command(Command::Inherit { mirror, address: orphan.address, stores }).await
     }
 }
 

@@ -154,7 +154,7 @@ impl MirrorReconciler {
         let is_uploading = Arc::<AtomicBool>::default();
         let mut tasks = vec![
             task::spawn(Arc::clone(&blobs).serve_reads()),
-            task::spawn(Arc::clone(&blobs).reconcile(self.books.clone())),
+            task::spawn(Arc::clone(&blobs).reconcile(self.accounting.clone())),
         ];
         let uploads =
             bucket.map(|it| upload(it, node.clone(), founding, Arc::clone(&is_uploading)));
@@ -187,8 +187,8 @@ impl MirrorReconciler {
     /// Passes a store's lease holders to its node, and reports the removed ones and the remaining
     /// members to the accounting.
     pub(super) async fn update_owners(&self, store: Hash, node: &Node) -> Result<(), NodeError> {
-        let read = self.books.query(move |mirror, _| {
-            let mirrored = mirror.books().and_then(|books| books.get(&store));
+        let read = self.accounting.query(move |mirror, _| {
+            let mirrored = mirror.accounting().and_then(|accounting| accounting.get(&store));
             let all = mirrored.into_iter().flat_map(|it| it.leases.keys().copied());
             (mirror.admitted_owners(&store), all.collect::<Vec<NodeId>>())
         });
@@ -201,7 +201,7 @@ impl MirrorReconciler {
             let members = active.map(|(node, _)| *node).collect();
             quorate_mirror::Command::Excluded { store, owners, members }
         };
-        Ok(self.books.command(node.query(report).await?).await?)
+        Ok(self.accounting.command(node.query(report).await?).await?)
     }
 
     /// Restores a store's log and inventory from the bucket, if there is one and the log is missing.

@@ -57,10 +57,10 @@ impl MirrorReconciler {
         let at = |error| SurveyError::Io { dir: dir.clone(), error };
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at)?;
         let known = |mirror: &Mirror| {
-            let stores = mirror.books().into_iter().flat_map(|books| books.stores());
+            let stores = mirror.accounting().into_iter().flat_map(|accounting| accounting.stores());
             stores.map(|(store, _)| store.to_string()).collect()
         };
-        let known: BTreeSet<String> = self.books.query(move |mirror, _| known(mirror)).await?;
+        let known: BTreeSet<String> = self.accounting.query(move |mirror, _| known(mirror)).await?;
         let was_in_use = fs::read_dir(dir).map_err(at)?.next().is_some();
         match self.adopt_from_bucket().await {
             // A disk that was in use does not depend on the bucket. The next start tries again.
@@ -90,10 +90,10 @@ impl MirrorReconciler {
                 (Verdict::Report, Some(founding)) => {
                     let bytes = size_at(&path).map_err(at)?;
                     held_bytes += bytes;
-                    self.books.command(Command::Found { founding, bytes }).await?;
+                    self.accounting.command(Command::Found { founding, bytes }).await?;
                     if let bytes @ 1.. = stored_bytes(&path) {
                         let store = founding.store();
-                        self.books
+                        self.accounting
                             .command(Command::Blobs { store, bytes, is_request: false })
                             .await?;
                     }
@@ -108,7 +108,7 @@ impl MirrorReconciler {
                 "the disk is too small for the whole quota: stores will be full before they reach it"
             );
         }
-        Ok(self.books.command(Command::Surveyed).await?)
+        Ok(self.accounting.command(Command::Surveyed).await?)
     }
 
     /// On a new disk, creates a directory for each store that this mirror has in its bucket. Their

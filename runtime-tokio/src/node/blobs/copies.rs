@@ -41,7 +41,7 @@ impl Node {
         peer: Option<NodeId>,
         limit: Duration,
     ) -> Result<UncopiedBlobs, NodeError> {
-        let stored = self.shelf().map_or_default(|it| it.kept());
+        let stored = self.blob_store().map_or_default(|it| it.kept());
         if stored.is_empty() {
             return Ok(UncopiedBlobs::default());
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_content::Command as Ask;
+use quorate_content::Command as ContentCommand;
 use quorate_content::layout::{Part, Shape};
 use quorate_content::reading::Reading;
 use quorate_node::Command;
@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::host::handle::Handle;
-use crate::node::NodeEdge;
-use crate::node::content::blob_store::Growing;
+use crate::node::NodeDelegate;
+use crate::node::content::blob_store::PartialBlob;
 use crate::node::content::{Cache, ContentError, FetchResponse};
 
 /// Interval between reminders to the state machine to search beyond its neighbours. The machine
@@ -26,14 +26,14 @@ const WIDE_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A sequential read of a blob from peers. May be dropped at any time.
 #[derive(Debug)]
 pub(super) struct BlobFetch {
-    handle: Handle<NodeEdge>,
+    handle: Handle<NodeDelegate>,
     reader: u64,
     answers: mpsc::UnboundedReceiver<FetchResponse>,
     content: Hash,
     bytes: u64,
     reading: Reading,
     /// A partial download, whose parts need not be fetched again.
-    before: Option<Arc<Growing>>,
+    before: Option<Arc<PartialBlob>>,
     /// The cache of recently read parts, which need not be fetched again either.
     cache: Option<Cache>,
     /// When to next remind the state machine to search beyond its neighbours, or `None` if it
@@ -43,16 +43,17 @@ pub(super) struct BlobFetch {
 
 impl BlobFetch {
     pub(super) async fn begin(
-        handle: Handle<NodeEdge>,
+        handle: Handle<NodeDelegate>,
         (content, shape): (Hash, Shape),
         range: Range<u64>,
-        before: Option<Arc<Growing>>,
+        before: Option<Arc<PartialBlob>>,
         cache: Option<Cache>,
     ) -> Result<BlobFetch, ContentError> {
         // The channel can be unbounded: it receives only requested parts, and outstanding requests
         // are limited.
         let (sender, answers) = mpsc::unbounded_channel();
-        let reader = handle.with_edge(|edge, _| edge.register_blob_reader(sender)).await?;
+        let reader =
+            handle.with_delegate(|delegate, _| delegate.register_blob_reader(sender)).await?;
         let (reading, bytes) = (Reading::new(content, shape, range), shape.bytes());
         Ok(BlobFetch {
             handle,
@@ -82,11 +83,11 @@ impl BlobFetch {
                     continue;
                 }
                 let (reader, content, bytes) = (self.reader, self.content, self.bytes);
-                let want = Ask::Want { reader, content, bytes, part, expected };
+                let want = ContentCommand::Want { reader, content, bytes, part, expected };
                 self.handle.command(Command::Content(want)).await?;
                 if self.wide_search_at.is_some_and(|at| at <= Instant::now()) {
                     self.wide_search_at = Some(Instant::now() + WIDE_SEARCH_INTERVAL);
-                    self.handle.command(Command::Content(Ask::Afar(content))).await?;
+                    self.handle.command(Command::Content(ContentCommand::Afar(content))).await?;
                 }
             }
             if let Some(next) = self.reading.take() {

@@ -38,7 +38,7 @@ use tracing::warn;
 
 use super::read::{Item, Value};
 use super::{Node, NodeError};
-use crate::node::content::blob_store::{BlobStore, Deposit, Pin, StoredBlob};
+use crate::node::content::blob_store::{BlobStore, BlobWriter, Pin, StoredBlob};
 use crate::node::content::{ContentError, Reference, is_blob_sized};
 pub use copies::UncopiedBlobs;
 use fetching::BlobFetch;
@@ -66,14 +66,14 @@ async fn blocking<T: Send + 'static>(
 pub struct Upload {
     node: Node,
     pieces: mpsc::Sender<Bytes>,
-    writes: JoinHandle<io::Result<Deposit>>,
+    writes: JoinHandle<io::Result<BlobWriter>>,
 }
 
 impl Upload {
     fn begin(node: Node, blob_store: Arc<BlobStore>, key: Option<[u8; 32]>) -> Upload {
         let (pieces, mut receiver) = mpsc::channel::<Bytes>(UPLOAD_QUEUE);
         let writes = spawn_blocking(move || {
-            let mut deposit = Deposit::begin(blob_store, key)?;
+            let mut deposit = BlobWriter::begin(blob_store, key)?;
             while let Some(piece) = tokio::runtime::Handle::current().block_on(receiver.recv()) {
                 deposit.write(&piece)?;
             }
@@ -203,13 +203,13 @@ impl Download {
     fn report_corrupt(&self, error: &ContentError) {
         let content = self.reference.content;
         warn!(%content, %error, "the local copy of a blob is corrupt");
-        if let Some(blob_store) = self.node.shelf() {
+        if let Some(blob_store) = self.node.blob_store() {
             blob_store.suspect(content, (self.left.start / GROUP_BYTES) as u32);
         }
     }
 
     async fn find_source(&self) -> Result<Source, ContentError> {
-        let (content, blob_store) = (self.reference.content, self.node.shelf());
+        let (content, blob_store) = (self.reference.content, self.node.blob_store());
         if let Some(blob_store) = blob_store {
             match blocking(move || blob_store.find(&content)).await {
                 Ok(Some(blob)) if blob.shape().bytes() == self.reference.bytes => {
@@ -224,7 +224,7 @@ impl Download {
 
     async fn fetch(&self) -> Result<BlobFetch, ContentError> {
         let Reference { content, bytes, .. } = self.reference;
-        let before = self.node.shelf().and_then(|blob_store| blob_store.growing(&content));
+        let before = self.node.blob_store().and_then(|blob_store| blob_store.growing(&content));
         let (shape, cache) = (Shape::new(bytes), Some(self.node.blob_cache()));
         let handle = self.node.handle.clone();
         Ok(BlobFetch::begin(handle, (content, shape), self.left.clone(), before, cache)
@@ -258,7 +258,7 @@ impl Node {
     ///
     /// Fails if the node has stopped or has no blob store.
     pub async fn upload(&self) -> Result<Upload, NodeError> {
-        let blob_store = self.shelf().ok_or(ContentError::Nowhere)?;
+        let blob_store = self.blob_store().ok_or(ContentError::Nowhere)?;
         let key = self.sealing().await?.map(|_| {
             let mut key = [0; 32];
             getrandom::fill(&mut key)

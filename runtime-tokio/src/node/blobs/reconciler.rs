@@ -28,9 +28,9 @@ use super::fetching::BlobFetch;
 use crate::clock::Clock;
 use crate::host::handle::Handle;
 use crate::host::random::random_u64;
-use crate::node::content::blob_store::{BlobStore, Growing};
+use crate::node::content::blob_store::{BlobStore, PartialBlob};
 use crate::node::content::{BlobRetention, ContentError};
-use crate::node::{Node, NodeEdge, NodeError};
+use crate::node::{Node, NodeDelegate, NodeError};
 use crate::task;
 
 /// Maximum number of concurrent blob fetches.
@@ -51,7 +51,7 @@ const SCOUTS: u64 = 32;
 const SCOUTING: (u32, u32) = (6, 60);
 
 /// Notifies the state machine whether it can serve a blob.
-pub(crate) async fn set_served(handle: &Handle<NodeEdge>, content: Hash, keeps: bool) {
+pub(crate) async fn set_served(handle: &Handle<NodeDelegate>, content: Hash, keeps: bool) {
     // Ignore the error: a stopped node serves nothing.
     let _ = handle.command(Command::Content(Tell::Keeps { content, keeps })).await;
 }
@@ -59,7 +59,7 @@ pub(crate) async fn set_served(handle: &Handle<NodeEdge>, content: Hash, keeps: 
 /// Reconciles the local blob store with the blobs that the store refers to.
 struct BlobReconciler {
     node: Node,
-    handle: Handle<NodeEdge>,
+    handle: Handle<NodeDelegate>,
     blob_store: Arc<BlobStore>,
     retention: BlobRetention,
     fetches: JoinSet<(Hash, Result<(), ContentError>)>,
@@ -280,7 +280,7 @@ impl BlobReconciler {
 }
 
 /// A guard that pauses a blob's download when the fetch is dropped.
-struct PauseOnDrop(Arc<Growing>);
+struct PauseOnDrop(Arc<PartialBlob>);
 
 impl Drop for PauseOnDrop {
     fn drop(&mut self) {
@@ -290,12 +290,13 @@ impl Drop for PauseOnDrop {
 
 /// Fetches a whole blob into the blob store.
 pub(crate) async fn fetch(
-    handle: Handle<NodeEdge>,
+    handle: Handle<NodeDelegate>,
     blob_store: Arc<BlobStore>,
     (content, shape): (Hash, Shape),
     afar: bool,
 ) -> Result<(), ContentError> {
-    let growing = PauseOnDrop(blocking(move || Growing::begin(blob_store, content, shape)).await?);
+    let growing =
+        PauseOnDrop(blocking(move || PartialBlob::begin(blob_store, content, shape)).await?);
     let before = Some(Arc::clone(&growing.0));
     let mut fetching = BlobFetch::begin(handle, (content, shape), 0..shape.bytes(), before, None)
         .await?

@@ -122,8 +122,8 @@ impl Cluster {
     async fn found_from(&self, state: InitialState) -> Result<ClusterId, ClusterError> {
         let (tx, rx) = oneshot::channel();
         self.handle
-            .tell_edge(move |edge, actions| {
-                actions.command(Command::Cluster(edge.requests().restore(state, tx)));
+            .tell_delegate(move |delegate, actions| {
+                actions.command(Command::Cluster(delegate.requests().restore(state, tx)));
             })
             .await?;
         rx.await.map_err(|_| ClusterError::Stopped)??;

@@ -133,9 +133,10 @@ impl Cluster {
         cursor: ScrubCursor,
         max_bytes: u64,
     ) -> Result<ScrubStep, ClusterError> {
-        let files = self.handle.query(|machine, edge| {
+        let files = self.handle.query(|machine, delegate| {
             let cluster = machine.cluster();
-            let (journal, snapshots) = edge.consensus_files().filter(|_| cluster.id().is_some())?;
+            let (journal, snapshots) =
+                delegate.consensus_files().filter(|_| cluster.id().is_some())?;
             Some(Files { journal, snapshots, lengths: cluster.snapshot_file_lengths() })
         });
         let Some(files) = files.await? else { return Ok(ScrubStep::default()) };

@@ -10,7 +10,7 @@ use quorate_machine::{Cx, Events, Input, NodeId, step};
 use tokio::sync::{Notify, mpsc};
 
 use super::{
-    Cluster, ClusterError, Error, Health, MemberStatus, RegistrySnapshot, Role, Seat, Status,
+    Cluster, ClusterError, Error, Health, MemberRole, MemberStatus, RegistrySnapshot, Role, Status,
 };
 use crate::clock::Clock;
 use crate::host::random::random_u64;
@@ -265,7 +265,13 @@ impl Cluster {
             // A large mesh connects to only some of its members.
             let link = peers.iter().find(|peer| peer.node == node).map(|peer| peer.open);
             let reachable = node == self.me || link.unwrap_or(is_large);
-            MemberStatus { node, seat: Seat::Learner, aspires: false, matched: None, reachable }
+            MemberStatus {
+                node,
+                seat: MemberRole::Learner,
+                aspires: false,
+                matched: None,
+                reachable,
+            }
         };
         Ok(Status {
             cluster: report.cluster,

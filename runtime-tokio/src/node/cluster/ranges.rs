@@ -77,10 +77,10 @@ impl Cluster {
             (Request::Change(Change::Kv(Box::new(command))), self.timeout_ms());
         let ((sender, receiver), span) = (oneshot::channel(), trace::child("registry write"));
         let context = span.as_ref().map(Span::context);
-        let sent = self.handle.tell_edge(move |edge, _| {
-            let timeout_ms = timeout_ms(edge.requests().slack_ms);
-            let ticket = edge.requests().enqueue_execution(request, timeout_ms, sender);
-            edge.trace_request(ticket, context);
+        let sent = self.handle.tell_delegate(move |delegate, _| {
+            let timeout_ms = timeout_ms(delegate.requests().slack_ms);
+            let ticket = delegate.requests().enqueue_execution(request, timeout_ms, sender);
+            delegate.trace_request(ticket, context);
         });
         sent.await.map_err(ClusterError::from)?;
         let result = receiver.await.map_err(|_| ClusterError::Stopped)?;
@@ -98,9 +98,9 @@ impl Cluster {
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn replica(&self) -> Result<Replica, ClusterError> {
         self.require_own()?;
-        self.handle.with_edge(|edge, _| drop(edge.requests().replica())).await?;
+        self.handle.with_delegate(|delegate, _| drop(delegate.requests().replica())).await?;
         self.handle.command(NodeCommand::Cluster(Command::Publish)).await?;
-        let states = self.handle.with_edge(|edge, _| edge.requests().replica()).await?;
+        let states = self.handle.with_delegate(|delegate, _| delegate.requests().replica()).await?;
         Ok(Replica { cluster: self.clone(), states })
     }
 

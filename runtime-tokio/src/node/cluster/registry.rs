@@ -208,7 +208,9 @@ impl Cluster {
             })?,
             None => {
                 self.handle
-                    .with_edge(move |edge, actions| edge.watch_cluster(target, from, actions))
+                    .with_delegate(move |delegate, actions| {
+                        delegate.watch_cluster(target, from, actions)
+                    })
                     .await?
             }
         };

@@ -30,8 +30,8 @@ use tokio::sync::mpsc;
 use tracing::warn;
 
 use crate::disk::files;
-pub use partial::Growing;
-pub use writer::Deposit;
+pub use partial::PartialBlob;
+pub use writer::BlobWriter;
 
 mod partial;
 mod scrub;
@@ -79,7 +79,7 @@ struct BlobIndex {
     /// The most recently read blobs, newest last.
     open: Vec<(Hash, Arc<StoredBlob>)>,
     /// Blobs that are being fetched.
-    growing: SortedMap<Hash, Arc<Growing>>,
+    growing: SortedMap<Hash, Arc<PartialBlob>>,
 }
 
 impl BlobStore {
@@ -286,7 +286,7 @@ impl BlobStore {
 
     /// Returns the partial download of a blob, if a fetch is in progress.
     #[must_use]
-    pub fn growing(&self, content: &Hash) -> Option<Arc<Growing>> {
+    pub fn growing(&self, content: &Hash) -> Option<Arc<PartialBlob>> {
         self.index().growing.get(content).cloned()
     }
 
@@ -443,7 +443,7 @@ mod tests {
     }
 
     fn put(blob_store: &Arc<BlobStore>, bytes: &[u8], key: Option<[u8; 32]>) -> (Reference, Pin) {
-        let mut deposit = Deposit::begin(Arc::clone(blob_store), key).unwrap();
+        let mut deposit = BlobWriter::begin(Arc::clone(blob_store), key).unwrap();
         bytes.chunks(100_001).for_each(|some| deposit.write(some).unwrap());
         deposit.finish().unwrap()
     }
@@ -462,7 +462,7 @@ mod tests {
             assert_eq!(part, bytes[last as usize * 16_384..]);
             blob.read(Part::Blocks).unwrap();
         }
-        drop(Deposit::begin(Arc::clone(&blob_store), None).unwrap());
+        drop(BlobWriter::begin(Arc::clone(&blob_store), None).unwrap());
         // Simulate a process that was killed while writing a blob.
         fs::write(home.path().join(DIR).join("new-7"), "half").unwrap();
         let reopened = BlobStore::open(home.path()).unwrap();

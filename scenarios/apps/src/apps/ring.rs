@@ -12,7 +12,7 @@
 use quorate_core::apps::definition::partition_data::PartitionData;
 use quorate_core::apps::record::{Key, Table, encode};
 use quorate_core::apps::ring::protocol::{FromProgram, ToProgram};
-use quorate_core::apps::ring::registry::{Owner, RingKey, Seat, Write};
+use quorate_core::apps::ring::registry::{Owner, RingKey, RingMember, Write};
 use quorate_core::apps::ring::{Order, Partition, RingInput};
 use quorate_core::apps::values::{Id, Span as Duration};
 use quorate_core::machine::sorted::SortedMap;
@@ -401,7 +401,7 @@ impl Apps {
         for program in self.alive(name, view.now()).filter(|_| partitions > 0) {
             let key = Key::Ring(name.clone(), RingKey::Seat(view.id(program.node))).text();
             let address = format!("{}:{}", program.node, program.run);
-            if self.registry.get(&key) != Some(encode(&Seat { address })) {
+            if self.registry.get(&key) != Some(encode(&RingMember { address })) {
                 return Err(format!(
                     "a ring instance's address must be in the registry: that of {name} on node {} is missing or wrong",
                     program.node

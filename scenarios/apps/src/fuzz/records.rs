@@ -9,7 +9,7 @@ use quorate_core::apps::definition::confinement::Grant;
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::program::own_user;
 use quorate_core::apps::record::{App, Card, CopyReport, Key, State, Synced, Table, View, encode};
-use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
+use quorate_core::apps::ring::registry::{Owner, RingKey, RingMember};
 use quorate_core::apps::values::{Id, Name, Span};
 use quorate_core::apps::zone::{Followed, SwitchoverRequest};
 use quorate_core::machine::NodeId;
@@ -127,9 +127,10 @@ impl ViewModel {
                 Key::Copy(name, other, at),
                 encode(&CopyReport { behind: [(id, number)].into(), ..CopyReport::default() }),
             ),
-            6 => {
-                (Key::Ring(name, RingKey::Seat(at)), encode(&Seat { address: number.to_string() }))
-            }
+            6 => (
+                Key::Ring(name, RingKey::Seat(at)),
+                encode(&RingMember { address: number.to_string() }),
+            ),
             7 => (
                 Key::Ring(name, RingKey::Owner(u16::from(at.0[0]))),
                 encode(&Owner { node: id, seat: number }),

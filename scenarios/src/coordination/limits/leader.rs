@@ -3,7 +3,7 @@
 //! it needs no replies.
 
 use quorate_core::cluster::{
-    Answer, Body, Cluster, Command, Config, Error, Event, Forwarded, Read, Request, Seat,
+    Answer, Body, Cluster, Command, Config, Error, Event, Forwarded, MemberRole, Read, Request,
 };
 use quorate_core::log::{Ballot, Message};
 use quorate_core::machine::{Cx, Input, NodeId};
@@ -37,7 +37,7 @@ pub(super) fn alone(cx: Cx) -> Result<(NodeHarness, Ballot), String> {
     Ok((bench, ballot))
 }
 
-fn add(bench: &mut NodeHarness, node: NodeId, seat: Seat) -> u64 {
+fn add(bench: &mut NodeHarness, node: NodeId, seat: MemberRole) -> u64 {
     bench.step(Input::Link { peer: node, up: true });
     let ticket = bench.asks(1_000, Request::Add { node, seat });
     // Membership requests are processed in the next step.
@@ -64,7 +64,7 @@ fn answers(bench: &mut NodeHarness) -> Result<Vec<Answer>, String> {
 /// Checks the limit of 64 members, and that a learner found to be in another cluster frees its
 /// slot.
 pub(super) fn seats(mut bench: NodeHarness) -> Result<(), String> {
-    let mut added = |nth| add(&mut bench, stranger(nth), Seat::Learner);
+    let mut added = |nth| add(&mut bench, stranger(nth), MemberRole::Learner);
     let tickets: Vec<u64> = (1..=MEMBERS_MAX).map(&mut added).collect();
     let refused: Vec<_> = tickets.iter().filter_map(|ticket| bench.answer(*ticket)).collect();
     unless(
@@ -73,7 +73,7 @@ pub(super) fn seats(mut bench: NodeHarness) -> Result<(), String> {
     )?;
     bench.deliver(stranger(1), Body::Elsewhere);
     let is_reported = bench.answer(tickets[0]) == Some(Err(Error::Elsewhere(stranger(1))));
-    add(&mut bench, stranger(MEMBERS_MAX), Seat::Learner);
+    add(&mut bench, stranger(MEMBERS_MAX), MemberRole::Learner);
     let members = bench.cluster.log().members();
     let so = members.has(&stranger(MEMBERS_MAX)) && !members.has(&stranger(1));
     unless(
@@ -86,9 +86,9 @@ pub(super) fn seats(mut bench: NodeHarness) -> Result<(), String> {
 /// losing a witness requires naming it.
 pub(super) fn witnesses(mut bench: NodeHarness) -> Result<(), String> {
     let (other, witness) = (stranger(1), stranger(2));
-    let refused = add(&mut bench, other, Seat::Witness);
+    let refused = add(&mut bench, other, MemberRole::Witness);
     bench.deliver(other, Body::Elsewhere);
-    let again = add(&mut bench, other, Seat::Witness);
+    let again = add(&mut bench, other, MemberRole::Witness);
     bench.waits(600);
     bench.deliver(other, Body::Elsewhere);
     let redirected =
@@ -98,7 +98,7 @@ pub(super) fn witnesses(mut bench: NodeHarness) -> Result<(), String> {
         redirected == [true; 2] && alone,
         "adding a witness that is in another cluster must be refused each time, but was not",
     )?;
-    add(&mut bench, witness, Seat::Witness);
+    add(&mut bench, witness, MemberRole::Witness);
     bench.deliver(witness, Body::Stranger);
     bench.waits(4_000);
     let gives_up = Err(Error::GivesUp(vec![witness]));
@@ -115,7 +115,7 @@ pub(super) fn witnesses(mut bench: NodeHarness) -> Result<(), String> {
 /// answered with the next beat. Also checks that large replies are split across messages.
 pub(super) fn waits(mut bench: NodeHarness, ballot: Ballot) -> Result<(), String> {
     let guest = stranger(1);
-    add(&mut bench, guest, Seat::Learner);
+    add(&mut bench, guest, MemberRole::Learner);
     bench.waits(1_100);
     let renewal =
         |serial| Forwarded { serial, timeout_ms: 1_000, request: Request::KeepAlive { lease: 1 } };
@@ -154,7 +154,7 @@ pub(super) fn waits(mut bench: NodeHarness, ballot: Ballot) -> Result<(), String
 /// sent it for the current ballot.
 pub(super) fn serves(mut bench: NodeHarness, ballot: Ballot) -> Result<(), String> {
     let guest = stranger(1);
-    add(&mut bench, guest, Seat::Learner);
+    add(&mut bench, guest, MemberRole::Learner);
     let mut happen = |from, life, ballot, serials: std::ops::RangeInclusive<u64>| {
         let before = bench.cluster.registry().revision();
         let write = |serial| Forwarded { serial, timeout_ms: 1_000, request: put(1) };
@@ -218,7 +218,7 @@ pub(super) fn counts(mut bench: NodeHarness, ballot: Ballot) -> Result<(), Strin
         let all_answer = |bench: &mut NodeHarness| {
             (2..voters).for_each(|nth| acknowledges(bench, ballot, stranger(nth), 0));
         };
-        add(&mut bench, node, Seat::Learner);
+        add(&mut bench, node, MemberRole::Learner);
         all_answer(&mut bench);
         let promoted = [CAUGHT_UP + 1, CAUGHT_UP].map(|lacks| {
             acknowledges(&mut bench, ballot, node, lacks);

@@ -20,12 +20,12 @@ impl Pair {
     }
 
     fn quota(&self) -> Option<u64> {
-        Some(self.books().account(&self.ids[0])?.quota_bytes)
+        Some(self.accounting().account(&self.ids[0])?.quota_bytes)
     }
 
     /// Returns the priority and the remaining time of each lease.
     fn promises(&self) -> Vec<(u8, u64)> {
-        let leases = self.books().stores().flat_map(|(_, store)| store.owners());
+        let leases = self.accounting().stores().flat_map(|(_, store)| store.owners());
         leases.map(|(_, it)| (it.priority, it.until_ms - self.machines[1].ms())).collect()
     }
 
@@ -117,8 +117,8 @@ pub(super) fn check_grants(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     require("a replacement keeps each quota", &pair.quota(), &replacement.quota())?;
     require(
         "a replacement trusts the same owners",
-        pair.books().trusted(),
-        replacement.books().trusted(),
+        pair.accounting().trusted(),
+        replacement.accounting().trusted(),
     )?;
 
     let mut neighbour = pair.neighbour();
@@ -160,7 +160,7 @@ pub(super) fn check_eviction(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String
             Command::Measured { store, bytes: (1 + rng.below(15)) * UNIT, active: false },
         );
     }
-    let before = pair.books().clone();
+    let before = pair.accounting().clone();
     pair.command(1, Command::Collect { low_bytes: 0 });
     for (owner, account) in before.accounts() {
         let mut used = account.measured_bytes;
@@ -175,7 +175,7 @@ pub(super) fn check_eviction(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String
             )?;
             used -= eviction.bytes;
         }
-        let kept = pair.books().account(owner).map_or(0, |it| it.measured_bytes);
+        let kept = pair.accounting().account(owner).map_or(0, |it| it.measured_bytes);
         require("an owner loses only the stores of its notices", &used, &kept)?;
     }
     Ok(())
@@ -199,7 +199,8 @@ pub(super) fn check_notices(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
             pair.step(at, Input::Message { from: pair.ids[1 - at], message });
         }
         require("a message of the wrong kind changes no lease", &before, &pair.leased())?;
-        let is_leased = pair.books().get(&store).is_some_and(|it| it.owners().next().is_some());
+        let is_leased =
+            pair.accounting().get(&store).is_some_and(|it| it.owners().next().is_some());
         pair.command(1, Command::Evict(store));
         pair.restart(1);
         pair.link(true);

@@ -2,7 +2,7 @@
 
 use quorate_app_scenarios::fuzz::Mark;
 use quorate_core::machine::{Cx, Input, Machine, Recorded, Time, WallTime};
-use quorate_core::mirror::accounting::{Books, Terms, Trust};
+use quorate_core::mirror::accounting::{Accounting, Terms, Trust};
 use quorate_core::mirror::{Body, Command, Config, Event, Message, Mirror, Record};
 use quorate_sim::{Rng, ensure, require};
 
@@ -66,13 +66,13 @@ impl Host {
         self.step(Input::Tick);
     }
 
-    fn books(&self) -> &Books {
-        self.mirror.books().expect("a mirror has accounts")
+    fn accounting(&self) -> &Accounting {
+        self.mirror.accounting().expect("a mirror has accounts")
     }
 
     fn priority(&self, n: u8) -> u8 {
-        let lease = self.books().get(&store(n)).and_then(|it| it.owners().next());
-        self.books().priority(&store(n), &lease.expect("the store is leased").1)
+        let lease = self.accounting().get(&store(n)).and_then(|it| it.owners().next());
+        self.accounting().priority(&store(n), &lease.expect("the store is leased").1)
     }
 
     fn priorities(&self) -> Vec<u8> {
@@ -81,11 +81,11 @@ impl Host {
 
     /// Returns what each store may still take, and what the owner is charged.
     fn space(&self) -> Vec<u64> {
-        let books = self.books();
+        let accounting = self.accounting();
         let stores = (0..STORES.end).map(store);
-        let limits = stores.flat_map(|it| [books.limit_bytes(&it), books.blob_room(&it)]);
+        let limits = stores.flat_map(|it| [accounting.limit_bytes(&it), accounting.blob_room(&it)]);
         limits
-            .chain(books.accounts().flat_map(|(_, it)| [it.quota_bytes, it.charged_bytes]))
+            .chain(accounting.accounts().flat_map(|(_, it)| [it.quota_bytes, it.charged_bytes]))
             .collect()
     }
 }
@@ -126,12 +126,12 @@ pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
 }
 
 fn check_evictions(host: &Host, own: &[u8]) -> Result<(), String> {
-    let mut books = host.books().clone();
-    (0..STORES.end).for_each(|n| books.measure(&store(n), UNIT));
-    require("reads evict nothing of an owner within its quota", &0, &books.plan(0).len())?;
-    (0..STORES.end).for_each(|n| books.measure(&store(n), TERMS.owner_quota_bytes + 1));
+    let mut accounting = host.accounting().clone();
+    (0..STORES.end).for_each(|n| accounting.measure(&store(n), UNIT));
+    require("reads evict nothing of an owner within its quota", &0, &accounting.plan(0).len())?;
+    (0..STORES.end).for_each(|n| accounting.measure(&store(n), TERMS.owner_quota_bytes + 1));
     let number = |hash| (0..STORES.end).find(|n| store(*n) == hash);
-    let order: Vec<u8> = books.plan(0).iter().filter_map(|it| number(it.store)).collect();
+    let order: Vec<u8> = accounting.plan(0).iter().filter_map(|it| number(it.store)).collect();
     require("reads save no store that exceeds the quota", &own.len(), &order.len())?;
     let raised: Vec<u8> = order.iter().map(|n| host.priority(*n)).collect();
     ensure(

@@ -435,10 +435,10 @@ impl MirrorChecker {
 
     /// Checks that the mirror's accounts match its records and inputs.
     fn keeps(&self, mirror: &Mirror) -> Result<(), String> {
-        let Some(books) = mirror.books() else {
+        let Some(accounting) = mirror.accounting() else {
             return Err("a mirror must have accounts, but this one has none".to_owned());
         };
-        let actual = books.stores().map(|(store, mirrored)| {
+        let actual = accounting.stores().map(|(store, mirrored)| {
             (store, mirrored.bytes, mirrored.measured, &mirrored.leases, mirrored.leaving)
         });
         let mine = self.held.iter().map(|(store, mirrored)| {
@@ -450,14 +450,14 @@ impl MirrorChecker {
                 self.held
             ));
         }
-        let actual = books.accounts().map(|(owner, account)| (*owner, account.quota_bytes));
+        let actual = accounting.accounts().map(|(owner, account)| (*owner, account.quota_bytes));
         if !actual.eq(self.promised.iter().map(|(owner, quota)| (*owner, *quota))) {
             return Err(format!(
                 "the reserved quotas must match the records: expected {:?} (bytes)",
                 self.promised
             ));
         }
-        let actual = books.trusted().iter().map(|(node, trust)| (*node, trust.quota_bytes));
+        let actual = accounting.trusted().iter().map(|(node, trust)| (*node, trust.quota_bytes));
         if !actual.eq(self.trusted.iter().map(|(node, quota)| (*node, *quota))) {
             return Err(format!(
                 "the trusted owners must match the records: expected {:?}",

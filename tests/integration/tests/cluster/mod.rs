@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_runtime_tokio::node::Node;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterWatch, Error, Fence, Happened, Read, Refusal, Role, Seat, Target,
-    WatchUpdate, WriteOptions,
+    Cluster, ClusterError, ClusterWatch, Error, Fence, Happened, MemberRole, Read, Refusal, Role,
+    Target, WatchUpdate, WriteOptions,
 };
 use quorate_runtime_tokio::node::leadership::{Campaign, Loss};
 use quorate_runtime_tokio::node::lifecycle::{Application, Result as HookResult, Timeouts};
@@ -33,7 +33,7 @@ fn three(seed: u64) -> Mesh {
     mesh.script(async move {
         cluster(&nodes[0]).init().await?;
         for node in &nodes[1..] {
-            cluster(&nodes[0]).add(node.id(), Seat::Voter).await?;
+            cluster(&nodes[0]).add(node.id(), MemberRole::Voter).await?;
             let id = cluster(node).status().await?.cluster;
             assert!(id.is_some(), "who votes knows of it");
         }

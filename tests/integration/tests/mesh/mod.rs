@@ -178,7 +178,7 @@ async fn host(
         journal,
         suspect: false,
         old_journal: OldJournal::default(),
-        shelf: None,
+        blob_store: None,
     };
     let settings = Settings {
         keepalive: Duration::from_millis(500),

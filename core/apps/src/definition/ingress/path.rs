@@ -9,7 +9,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Wrong, as_text};
+use crate::values::{ValidationError, as_text};
 
 /// Maximum length of a prefix, in bytes.
 const MAX_PREFIX_BYTES: usize = 256;
@@ -44,9 +44,9 @@ impl fmt::Display for PathPrefix {
 }
 
 impl FromStr for PathPrefix {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<PathPrefix, Wrong> {
+    fn from_str(text: &str) -> Result<PathPrefix, ValidationError> {
         let prefix = text.strip_suffix('/').unwrap_or(text);
         let is_segment = |segment: &str| {
             !["", ".", ".."].contains(&segment)
@@ -62,7 +62,7 @@ impl FromStr for PathPrefix {
             true => "it covers everything below it without a `*`, as in \"/api\"",
             false => "begin with `/`, and use letters, digits and `-._~@:+`, as in \"/api/v1\"",
         };
-        Err(Wrong(format!("`{}` is not a valid path: {advice}", text.escape_debug())))
+        Err(ValidationError(format!("`{}` is not a valid path: {advice}", text.escape_debug())))
     }
 }
 

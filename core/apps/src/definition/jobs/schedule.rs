@@ -9,7 +9,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Wrong, as_text};
+use crate::values::{ValidationError, as_text};
 
 const SHORTHANDS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
@@ -107,11 +107,12 @@ fn parse_field(text: &str, range: RangeInclusive<u32>, names: &[&str]) -> Option
 }
 
 impl FromStr for Schedule {
-    type Err = Wrong;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Schedule, Wrong> {
-        let wrong =
-            |why: &str| Wrong(format!("`{}` is not a valid schedule: {why}", text.escape_debug()));
+    fn from_str(text: &str) -> Result<Schedule, ValidationError> {
+        let wrong = |why: &str| {
+            ValidationError(format!("`{}` is not a valid schedule: {why}", text.escape_debug()))
+        };
         let shorthand = SHORTHANDS.iter().find(|(name, _)| *name == text.trim());
         let words: Vec<&str> =
             shorthand.map_or(text, |(_, long)| long).split_whitespace().collect();

@@ -37,7 +37,7 @@ fn a_restored_cluster_has_the_keys_without_leases_and_passes_them_on() {
     let mut net = Net::new(2, Config::default());
     restore(&mut net, 1_000);
     assert!(net.hosts[0].answers[&1_000].is_ok());
-    assert!(net.ask(0, 5_000, Request::Add { node: id(1), seat: Seat::Voter }).is_ok());
+    assert!(net.ask(0, 5_000, Request::Add { node: id(1), seat: MemberRole::Voter }).is_ok());
     net.assert_equal();
     assert_eq!(items(&net, 1), [item("a"), item("b")]);
     assert!(net.lease(1, 1_000) > FIRST);

@@ -96,7 +96,7 @@ impl Net {
         self.step(0, Input::Command(Command::Init { ticket: 0 }));
         self.run_ms(1_000);
         for n in 1..nodes {
-            let add = Request::Add { node: id(n), seat: Seat::Voter };
+            let add = Request::Add { node: id(n), seat: MemberRole::Voter };
             assert!(self.ask(0, 5_000, add).is_ok());
             assert_eq!(self.hosts[0].cluster.log().members().voters.len(), n + 1);
         }

@@ -56,7 +56,7 @@ fn a_lost_majority_that_comes_back_may_be_added() {
     net.run_ms(2_000);
     assert!((1..3).all(|n| net.hosts[n].cluster.id().is_none()));
     for n in 1..3 {
-        assert!(net.ask(0, 5_000, Request::Add { node: id(n), seat: Seat::Voter }).is_ok());
+        assert!(net.ask(0, 5_000, Request::Add { node: id(n), seat: MemberRole::Voter }).is_ok());
     }
     assert!(net.put(2, "k").is_ok());
     net.assert_equal();
@@ -141,7 +141,7 @@ fn newcomer() -> (Net, ClusterId) {
     net.put(0, "early").unwrap();
     let cluster = net.hosts[0].cluster.id().unwrap();
     net.cut.extend([(0, 1), (1, 0)]);
-    net.send(0, 5_000, Request::Add { node: id(1), seat: Seat::Learner });
+    net.send(0, 5_000, Request::Add { node: id(1), seat: MemberRole::Learner });
     net.run_ms(100);
     let since = net.hosts[0].cluster.log().members_since();
     let message = Message { cluster, body: Body::Join { since } };

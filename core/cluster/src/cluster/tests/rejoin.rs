@@ -4,7 +4,7 @@ use super::*;
 
 /// Removes node 3 and adds it again as `seat` before it learns of the removal. Returns the network
 /// and the leader.
-fn remove_and_add_unnoticed(was: Seat, seat: Seat) -> (Net, usize) {
+fn remove_and_add_unnoticed(was: MemberRole, seat: MemberRole) -> (Net, usize) {
     let mut net = Net::new(4, Config::default());
     net.create_cluster(3);
     let leader = net.leader();
@@ -30,21 +30,21 @@ fn remove_and_add_unnoticed(was: Seat, seat: Seat) -> (Net, usize) {
 /// added again, possibly as a voter. It then exchanged messages with the leader in an endless loop.
 #[test]
 fn a_node_added_again_unnoticed_retains_its_log() {
-    let (mut net, _) = remove_and_add_unnoticed(Seat::Voter, Seat::Voter);
+    let (mut net, _) = remove_and_add_unnoticed(MemberRole::Voter, MemberRole::Voter);
     assert!(!net.hosts[3].events.iter().any(|event| matches!(event, Event::Left(_))));
     net.assert_equal();
 }
 
 #[test]
 fn the_witness_join_check_reveals_the_removal() {
-    let (net, _) = remove_and_add_unnoticed(Seat::Voter, Seat::Witness);
+    let (net, _) = remove_and_add_unnoticed(MemberRole::Voter, MemberRole::Witness);
     assert!(net.hosts[3].events.iter().any(|event| matches!(event, Event::Left(_))));
     assert_eq!(net.hosts[3].cluster.role(), Role::Witness);
 }
 
 #[test]
 fn a_former_witness_resets_before_taking_another_role() {
-    let (mut net, leader) = remove_and_add_unnoticed(Seat::Witness, Seat::Voter);
+    let (mut net, leader) = remove_and_add_unnoticed(MemberRole::Witness, MemberRole::Voter);
     assert!(net.hosts[3].events.iter().any(|event| matches!(event, Event::Left(_))));
     net.assert_equal();
     assert!(!net.hosts[3].cluster.log().is_blank());
@@ -63,14 +63,14 @@ fn a_former_witness_is_given_the_state_as_of_when_it_was_one() {
     let mut net = Net::new(4, config);
     net.create_cluster(3);
     net.put(0, "early").unwrap();
-    assert!(net.ask(0, 5_000, Request::Add { node: id(3), seat: Seat::Witness }).is_ok());
+    assert!(net.ask(0, 5_000, Request::Add { node: id(3), seat: MemberRole::Witness }).is_ok());
     for _ in 0..40 {
         net.put(1, "k").unwrap();
     }
     assert!(net.ask(0, 5_000, Request::Remove { node: id(3) }).is_ok());
     net.run_ms(500);
     assert_eq!(net.hosts[3].cluster.id(), None);
-    assert!(net.ask(0, 5_000, Request::Add { node: id(3), seat: Seat::Voter }).is_ok());
+    assert!(net.ask(0, 5_000, Request::Add { node: id(3), seat: MemberRole::Voter }).is_ok());
     net.run_ms(1_000);
     net.assert_equal();
     assert_eq!(net.get(3, "early", Read::Local), Ok(Some(b("v"))));

@@ -107,7 +107,7 @@ fn a_rolled_back_node_stops_voting() {
             net.run_ms(2_000);
             assert!(net.ask(others[0], 5_000, Request::Remove { node: id(old) }).is_ok());
             net.run_ms(HELLO_MS + 100);
-            let add = Request::Add { node: id(old), seat: Seat::Voter };
+            let add = Request::Add { node: id(old), seat: MemberRole::Voter };
             assert!(net.ask(others[0], 5_000, add).is_ok());
         }
         assert_eq!(net.hosts[old].cluster.stands_aside(), None);

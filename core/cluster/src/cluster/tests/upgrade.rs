@@ -16,7 +16,7 @@ pub(super) fn advertise(net: &mut Net, node: usize, level: u8) {
 fn the_level_is_raised_once_every_member_supports_it_and_then_keeps_old_nodes_out() {
     let mut net = Net::new(5, Config::default());
     net.create_cluster(2);
-    for (node, seat) in [(id(2), Seat::Witness), (id(3), Seat::Learner)] {
+    for (node, seat) in [(id(2), MemberRole::Witness), (id(3), MemberRole::Learner)] {
         assert!(net.ask(0, 5_000, Request::Add { node, seat }).is_ok());
     }
     (0..2).for_each(|node| advertise(&mut net, node, 2));
@@ -33,7 +33,7 @@ fn the_level_is_raised_once_every_member_supports_it_and_then_keeps_old_nodes_ou
     assert!(net.ask(1, 5_000, UPGRADE).is_ok());
     net.run_ms(500);
     assert!(net.hosts[..4].iter().all(|host| host.cluster.levels().cluster == 2));
-    let add = Request::Add { node: id(4), seat: Seat::Voter };
+    let add = Request::Add { node: id(4), seat: MemberRole::Voter };
     assert_eq!(net.ask(1, 5_000, add.clone()), Err(Error::WrongSeat(id(4))));
     advertise(&mut net, 4, 2);
     assert!(net.ask(1, 5_000, add).is_ok());

@@ -100,7 +100,7 @@ impl Apps<'_> {
             return Err(Failure::usage(message));
         }
         for node in &mut definition.place.nodes {
-            *node = resolve_target(&self.hosted.node, node).await?.to_string();
+            *node = resolve_target(&self.handles.node, node).await?.to_string();
         }
         definition.job.values().try_for_each(check_zone).map_err(refused)?;
         let (view, creates_here) = (self.view().await?, quorate_app_host::own_user::is_offered());

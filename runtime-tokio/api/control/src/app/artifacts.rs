@@ -16,7 +16,7 @@ use crate::protocol::Failure;
 impl Apps<'_> {
     pub(super) fn instances(&self) -> Result<&Instances, Failure> {
         let message = "applications belong to the main store of a running node";
-        self.hosted.instances.as_ref().ok_or_else(|| Failure::refused(message))
+        self.handles.instances.as_ref().ok_or_else(|| Failure::refused(message))
     }
 
     /// Refuses an artifact, a new command or a host name that an eligible node cannot run. The old version is not touched
@@ -60,7 +60,7 @@ impl Apps<'_> {
             .iter()
             .find_map(|(node, result)| Some((node, result.as_ref().err().filter(is_fatal)?)));
         let Some((node, why)) = failure else { return Ok(()) };
-        let node = node_names(self.hosted).await?.node(*node);
+        let node = node_names(self.handles).await?.node(*node);
         Err(Failure::refused(format!(
             "`{name}` was not changed, because it cannot run on {node}: {why}"
         )))
@@ -69,7 +69,7 @@ impl Apps<'_> {
     /// Deletes the artifacts, Compose projects and variables that an application no longer needs.
     pub(super) async fn prune_artifacts(&self, name: &Name) {
         self.prune_secrets(name).await;
-        if let Err(error) = ArtifactStore::new(&self.hosted.node).prune(&self.registry, name).await
+        if let Err(error) = ArtifactStore::new(&self.handles.node).prune(&self.registry, name).await
         {
             warn!(app = %name, %error, "cannot delete old artifacts; the next deploy tries again");
         }

@@ -10,16 +10,16 @@ use quorate_runtime_tokio::host::secret;
 use quorate_secrets::Value;
 
 use super::Apps;
-use crate::handles::{Hosted, Replies};
+use crate::handles::{NodeHandles, Replies};
 use crate::protocol::Failure;
 
 /// Like [`Apps::seal_env`], for the commands that are not about applications.
 pub(crate) async fn seal(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     replies: &Replies,
     definition: &mut Definition,
 ) -> Result<(), Failure> {
-    let apps = Apps { hosted, registry: Registry::new(hosted.node.cluster()), replies };
+    let apps = Apps { handles, registry: Registry::new(handles.node.cluster()), replies };
     apps.seal_env(definition, false).await
 }
 
@@ -39,7 +39,7 @@ impl Apps<'_> {
         // The same values keep their secret, so that the program is not restarted.
         let view = self.view().await?;
         let known = self.load_secrets().await?;
-        let identity = self.hosted.node.identity();
+        let identity = self.handles.node.identity();
         let is_same = |name: &&SecretName| {
             let stored = known.get(name.as_str()).and_then(|it| it.open(name.as_str(), &identity));
             stored.as_ref() == Some(&value)
@@ -58,7 +58,7 @@ impl Apps<'_> {
         definition.sealed_env = Some(SealedEnv { secret: Some(name.clone()), ..sealed });
 
         if needs_storing {
-            let stored = Secrets::new(&self.hosted.node).set(name.as_str(), &value).await;
+            let stored = Secrets::new(&self.handles.node).set(name.as_str(), &value).await;
             stored.map_err(|error| Failure::refused(error.to_string()))?;
             self.await_sharing(&view, &name).await?;
         }

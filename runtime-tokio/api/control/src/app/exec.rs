@@ -41,7 +41,7 @@ impl Apps<'_> {
             it.state == State::Ready && requested.is_none_or(|it| it == *node)
         });
         let Some(node) =
-            ready.map(|(node, _)| node).min_by_key(|node| *node != self.hosted.node.id())
+            ready.map(|(node, _)| node).min_by_key(|node| *node != self.handles.node.id())
         else {
             let there = if requested.is_some() { " on that node" } else { "" };
             let message = format!(
@@ -49,7 +49,7 @@ impl Apps<'_> {
             );
             return Err(Failure::refused(message));
         };
-        let node_name = node_names(self.hosted).await?.node(node);
+        let node_name = node_names(self.handles).await?.node(node);
         let started = self.instances()?.exec_with(node, name, run, has_terminal).await;
         let execution = started.map_err(|why| {
             Failure::refused(format!("cannot run a command beside `{name}` on {node_name}: {why}"))
@@ -87,8 +87,8 @@ impl Apps<'_> {
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         app.definition.check_command(&run).map_err(|why| Failure::usage(why.to_string()))?;
-        let me = self.hosted.node.id();
-        let names = node_names(self.hosted).await?;
+        let me = self.handles.node.id();
+        let names = node_names(self.handles).await?;
         let refusal = |why: &str| Failure::refused(format!("`{name}` was not migrated: {why}"));
         match migration_site(&view, app, me) {
             MigrationSite::Here => {}
@@ -115,7 +115,7 @@ impl Apps<'_> {
         node: NodeId,
         mut execution: Execution,
     ) -> Result<(), Failure> {
-        let node_name = node_names(self.hosted).await?.node(node);
+        let node_name = node_names(self.handles).await?.node(node);
         self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;
         loop {
             let output = tokio::select! {
@@ -167,7 +167,7 @@ impl Apps<'_> {
                 "no node that is up has output of `{job}`: see `quorate app status {name}`"
             ))
         };
-        let logs = self.hosted.logs.as_ref().ok_or_else(none)?.of_job(job.clone());
+        let logs = self.handles.logs.as_ref().ok_or_else(none)?.of_job(job.clone());
         let node = match requested {
             Some(node) => node,
             None => logs

@@ -84,7 +84,7 @@ impl Apps<'_> {
             zone: None,
         };
         let replica = self.replica(&app, image)?;
-        let apps = self.hosted.apps.as_ref().expect("a node with a replica runs applications");
+        let apps = self.handles.apps.as_ref().expect("a node with a replica runs applications");
         let original = apps.find_original(definition, project, directory).await;
         let original = original.map_err(|error| Failure::refused(error.to_string()))?;
         self.announce("the nodes are fetching and checking the images".to_owned()).await?;

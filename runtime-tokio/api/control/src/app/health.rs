@@ -19,7 +19,7 @@ use quorate_runtime_tokio::node::cluster::{self, ClusterError, Read};
 
 use super::status::{NodeNames, app_status, unreadable_app_status};
 use super::{deployment, node_names, secrets, stops};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 use crate::protocol::app::{AppDoc, DatabaseDoc};
 
@@ -41,16 +41,16 @@ pub(super) struct Members {
 }
 
 impl Members {
-    pub(super) async fn of(hosted: &Hosted) -> Members {
-        let status = hosted.node.cluster().status().await;
+    pub(super) async fn of(handles: &NodeHandles) -> Members {
+        let status = handles.node.cluster().status().await;
         let members = status.map_or_default(|status| status.members);
         let unreachable = members.iter().filter(|member| !member.reachable);
-        let condition = hosted.node.cluster().condition().await.ok();
+        let condition = handles.node.cluster().condition().await.ok();
         let round_trip_us = condition.and_then(|it| it.round_trip_us);
         Members {
-            farthest: crate::cluster::condition::farthest_voter(hosted, round_trip_us).await,
+            farthest: crate::cluster::condition::farthest_voter(handles, round_trip_us).await,
             round_trip_ms: round_trip_us.unwrap_or(0) / 1_000,
-            apps: hosted.apps.clone(),
+            apps: handles.apps.clone(),
             all: members.iter().map(|member| member.node).collect(),
             unreachable: unreachable.map(|member| member.node).collect(),
         }
@@ -63,8 +63,8 @@ impl Members {
 }
 
 /// The members of the cluster that this node has no connection to.
-pub(super) async fn unreachable(hosted: &Hosted) -> BTreeSet<NodeId> {
-    Members::of(hosted).await.unreachable
+pub(super) async fn unreachable(handles: &NodeHandles) -> BTreeSet<NodeId> {
+    Members::of(handles).await.unreachable
 }
 
 /// Describes the problems that the instances report, unless `doc` already names them.
@@ -408,12 +408,12 @@ fn update(view: &View, (name, app): (&Name, &App)) -> Option<String> {
 
 /// Runs the `apps` and `services` checks against this node's local replica of the registry. A check
 /// is omitted if there is nothing to check.
-pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
-    applications(hosted).await.into_iter().chain(services(hosted).await).collect()
+pub(crate) async fn examine(handles: &NodeHandles) -> Vec<CheckDoc> {
+    applications(handles).await.into_iter().chain(services(handles).await).collect()
 }
 
-async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
-    let cluster = hosted.node.cluster();
+async fn applications(handles: &NodeHandles) -> Option<CheckDoc> {
+    let cluster = handles.node.cluster();
     let has_leader = cluster.status().await.is_ok_and(|status| status.has_leader());
     // The check `registry` says why etcd cannot be used.
     if !has_leader && cluster.is_external() {
@@ -428,14 +428,14 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
         }
     };
     let (names, members) =
-        (node_names(hosted).await.unwrap_or_default(), Members::of(hosted).await);
+        (node_names(handles).await.unwrap_or_default(), Members::of(handles).await);
     let readable = view.apps().map(|app| assess(&view, &names, &members, app));
     let newer = view.unread().filter(|name| view.app(name).is_none()).map(unreadable_app_status);
     let mut all: Vec<AppDoc> = readable.chain(newer).collect();
     for app in &mut all {
-        super::restoring::annotate(&hosted.node.cluster(), &view, app).await;
+        super::restoring::annotate(&handles.node.cluster(), &view, app).await;
     }
-    let exposed = exposed_directories(&hosted.data, &view);
+    let exposed = exposed_directories(&handles.data, &view);
     for (doc, (name, app)) in all.iter_mut().zip(view.apps()) {
         doc.warnings.extend(exposed.get(name).map(|other| {
             format!(
@@ -444,7 +444,7 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
             )
         }));
         if app.zone.as_ref().is_some_and(|zone| !zone.owns() && !zone.is_witness())
-            && let Ok(Some(why)) = secrets::missing(hosted, &app.definition, Read::Local).await
+            && let Ok(Some(why)) = secrets::missing(handles, &app.definition, Read::Local).await
         {
             doc.warnings.push(format!("it could not start in this zone, because {why}"));
         }
@@ -498,10 +498,10 @@ fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {
 
 /// Runs the `services` check. A failing service is not the node's fault, so the result is at most a
 /// warning.
-async fn services(hosted: &Hosted) -> Option<CheckDoc> {
-    let has_leader = hosted.node.cluster().status().await.is_ok_and(|status| status.has_leader());
-    let names = node_names(hosted).await.unwrap_or_default();
-    let catalog = hosted.services.as_ref()?.known();
+async fn services(handles: &NodeHandles) -> Option<CheckDoc> {
+    let has_leader = handles.node.cluster().status().await.is_ok_and(|status| status.has_leader());
+    let names = node_names(handles).await.unwrap_or_default();
+    let catalog = handles.services.as_ref()?.known();
     let (catalog, everything) = (catalog.borrow(), Filter::default());
     let all: Vec<Found<'_>> = catalog.as_ref()?.find(&everything).collect();
     let describe = |Found { service, instance, .. }: &Found<'_>| {

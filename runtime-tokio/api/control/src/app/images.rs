@@ -66,7 +66,7 @@ impl Apps<'_> {
         let Some(pinned) = definition.image.clone() else { return Ok(note) };
         let answers = self.ask_for_image(&nodes, &pinned, true).await?;
         let Some((node, why)) = first_failure(answers) else { return Ok(note) };
-        let node = node_names(self.hosted).await?.node(node);
+        let node = node_names(self.handles).await?.node(node);
         let view = self.view().await?;
         let running = view.app(&definition.name).filter(|app| app.runs());
         if fallback.is_some() {
@@ -94,7 +94,7 @@ impl Apps<'_> {
         let found = self.find_image(&asked, &name).await?;
         nodes.retain(|node| found.iter().any(|it| it.node == *node));
         let app = view.app(&definition.name);
-        let mut survey = Survey::new(&name, self.hosted.node.id(), &found);
+        let mut survey = Survey::new(&name, self.handles.node.id(), &found);
         let mut earlier = app.iter().flat_map(|app| app.definition.images());
         let is_current = |it: &&String| definition.stack.is_none() || image::is_pin_of(it, &name);
         survey.current = earlier.find(is_current).map(String::as_str);
@@ -105,7 +105,7 @@ impl Apps<'_> {
             let asked = self.instances()?.is_in_registry(node, &format!("{name}@{digest}")).await;
             survey.is_in_registry = Some(asked);
         }
-        let names = node_names(self.hosted).await?;
+        let names = node_names(self.handles).await?;
         let choice = survey.choose();
         let note = note(&survey, choice, obstacle.as_deref(), &names);
         let kept = survey.current_pin().or(survey.current.filter(|it| *it == name));
@@ -154,7 +154,7 @@ impl Apps<'_> {
     /// Has `node` pull a tag, and returns it with its digest.
     async fn resolve(&self, node: NodeId, survey: &Survey<'_>) -> Result<String, Refusal> {
         let name = survey.name;
-        let instances = self.hosted.instances.as_ref().ok_or(Refusal::NotReady)?;
+        let instances = self.handles.instances.as_ref().ok_or(Refusal::NotReady)?;
         let found = instances.find_image(node, name, true).await?;
         // An image that was pushed after its deploy is not a new version.
         let is_running = found.details.as_ref().is_some_and(|it| survey.is_running(it));

@@ -168,7 +168,7 @@ impl Apps<'_> {
         node: NodeId,
         seen: &ProgramOutput,
     ) -> Result<(), Failure> {
-        let fetched = match node != self.hosted.node.id() && self.is_down(node).await {
+        let fetched = match node != self.handles.node.id() && self.is_down(node).await {
             true => Err(Failure::unreachable("the previous node is unreachable")),
             false => self.fetch_log(log, usize::MAX, Some(node)).await,
         };
@@ -190,15 +190,15 @@ impl Apps<'_> {
         lines: usize,
         requested: Option<NodeId>,
     ) -> Result<LogTail, Failure> {
-        let me = self.hosted.node.id();
-        let Some(logs) = &self.hosted.logs else {
+        let me = self.handles.node.id();
+        let Some(logs) = &self.handles.logs else {
             return Err(Failure::refused("applications belong to the main store"));
         };
         let name = log.app;
         let logs = log.part.clone().map_or_else(|| logs.clone(), |part| logs.of_job(part));
         // Use a local read, so that this node's own logs are available without a quorum.
         let view = self.registry.heard().await.unwrap_or_default();
-        let names = node_names(self.hosted).await?;
+        let names = node_names(self.handles).await?;
         let at_work = view.reports(name).filter(|(_, report)| report.is_at_work());
         let runs: Vec<NodeId> = at_work.map(|(node, _)| node).collect();
         let here = Some(me).filter(|me| runs.contains(me));

@@ -16,7 +16,7 @@ impl Apps<'_> {
     /// Moves singletons one at a time, and stops at the first that does not become ready.
     pub(super) async fn rebalance(&self, dry_run: bool) -> Result<(), Failure> {
         let (mut view, mut moves) = (self.view().await?, Vec::new());
-        for node in Members::of(self.hosted).await.unreachable {
+        for node in Members::of(self.handles).await.unreachable {
             view.take(Key::Up(node).text().as_bytes(), None);
         }
         for transfer in rebalance(&view) {
@@ -48,8 +48,8 @@ impl Apps<'_> {
     }
 
     pub(super) async fn request_move(&self, name: &Name, node: &str) -> Result<(), Failure> {
-        let node = resolve_target(&self.hosted.node, node).await?;
-        let (view, members) = (self.view().await?, Members::of(self.hosted).await);
+        let node = resolve_target(&self.handles.node, node).await?;
+        let (view, members) = (self.view().await?, Members::of(self.handles).await);
         if view.app(name).is_none() && !view.is_unread(name) {
             return Err(missing(name));
         }

@@ -21,7 +21,7 @@ const READY_FOR: Duration = Duration::from_secs(1);
 impl Apps<'_> {
     pub(super) async fn nodes(&self) -> Result<(), Failure> {
         let view = self.view().await?;
-        for node in documents(&view, &health::Members::of(self.hosted).await) {
+        for node in documents(&view, &health::Members::of(self.handles).await) {
             self.send(AppAnswer::Node(node)).await?;
         }
         Ok(())
@@ -42,7 +42,7 @@ impl Apps<'_> {
                 format!("a node can have only one value for the label `{}`", twice.1.key());
             return Err(Failure::usage(message));
         }
-        let standing = self.hosted.node.standing(node).await?;
+        let standing = self.handles.node.standing(node).await?;
         if standing.is_none() && !self.view().await?.nodes().contains(&node) {
             return Err(unusable(node, "is not a member of the mesh"));
         }
@@ -53,7 +53,7 @@ impl Apps<'_> {
             self.wait_until_drained(node).await?;
         }
         let view = self.view().await?;
-        let is_unreachable = health::unreachable(self.hosted).await.contains(&node);
+        let is_unreachable = health::unreachable(self.handles).await.contains(&node);
         let notes = [staying_note(&view, node), migration_note(&view, node)];
         let note =
             notes.into_iter().flatten().reduce(|all, it| all + ". " + &it).filter(|_| drains);

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::status::unreadable_app_status;
 use super::{Apps, health, node_names, nodes, restoring};
-use crate::handles::{Hosted, Replies, send};
+use crate::handles::{NodeHandles, Replies, send};
 use crate::protocol::app::{AppAnswer, AppDoc, DatabaseDoc, NodeDoc};
 use crate::protocol::{Failure, Reply};
 
@@ -32,14 +32,16 @@ pub struct Overview {
 impl Overview {
     /// Reads the overview, which needs no quorum. It is empty for a secondary store, and for a node
     /// that is not in a cluster.
-    pub async fn read(hosted: &Hosted) -> Overview {
-        let Some(moves) = hosted.logs.as_ref().map(Logs::moves) else { return Overview::default() };
-        let cluster = hosted.node.cluster();
+    pub async fn read(handles: &NodeHandles) -> Overview {
+        let Some(moves) = handles.logs.as_ref().map(Logs::moves) else {
+            return Overview::default();
+        };
+        let cluster = handles.node.cluster();
         let Ok(view) = Registry::new(cluster.clone()).heard().await else {
             return Overview::default();
         };
-        let names = node_names(hosted).await.unwrap_or_default();
-        let members = health::Members::of(hosted).await;
+        let names = node_names(handles).await.unwrap_or_default();
+        let members = health::Members::of(handles).await;
         let mut apps = Vec::new();
         for (name, app) in view.apps() {
             let mut doc = health::assess(&view, &names, &members, (name, app));
@@ -67,11 +69,12 @@ impl Apps<'_> {
     /// Sends the status of one application or of all, each with its timeline.
     pub(super) async fn status_with_moves(&self, name: Option<&Name>) -> Result<(), Failure> {
         let (replies, mut statuses): (Replies, _) = mpsc::channel(1);
-        let (hosted, registry) = (self.hosted, self.registry.clone());
-        let assess = async move { Apps { hosted, registry, replies: &replies }.status(name).await };
+        let (handles, registry) = (self.handles, self.registry.clone());
+        let assess =
+            async move { Apps { handles, registry, replies: &replies }.status(name).await };
         let forward = async move {
             while let Some(mut reply) = statuses.recv().await {
-                if let (Reply::App(AppAnswer::App(doc)), Some(logs)) = (&mut reply, &hosted.logs)
+                if let (Reply::App(AppAnswer::App(doc)), Some(logs)) = (&mut reply, &handles.logs)
                     && let Ok(name) = doc.name.parse()
                 {
                     doc.moves = logs.moves().of(&name);

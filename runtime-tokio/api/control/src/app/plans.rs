@@ -73,7 +73,7 @@ impl Apps<'_> {
         let secret = stack.map_or_else(|| stack_of(&view, name), Ok)?.project.as_str();
         let mut project = None;
         if self.load_secrets().await?.get(secret).is_some() {
-            let opened = Secrets::new(&self.hosted.node).open(secret).await;
+            let opened = Secrets::new(&self.handles.node).open(secret).await;
             project = Some(opened.map_err(|error| Failure::refused(error.to_string()))?);
         }
         let has_worked = removed.is_some() || self.has_worked(&view, name).await;
@@ -121,7 +121,7 @@ impl Apps<'_> {
         let notes = self.plan_data(&view, definition, new, current.as_ref()).await?;
 
         let stack = parts(definition)?.clone();
-        let names = node_names(self.hosted).await?;
+        let names = node_names(self.handles).await?;
         let proposed = stack.plan.as_ref().expect("it was checked");
         let survey = |instances: Instances, node| {
             let plan = proposed.clone();
@@ -142,7 +142,7 @@ impl Apps<'_> {
             nodes: &nodes.collect(),
             eligible: &eligible,
             runs_on,
-            here: self.hosted.node.id(),
+            here: self.handles.node.id(),
             others: &others.collect::<Vec<_>>(),
             deploy: new.deploy,
             answers: &new.upload.answers,

@@ -19,8 +19,8 @@ impl Apps<'_> {
         name: &Name,
         node: Option<String>,
     ) -> Result<(), Failure> {
-        let node = requested(self.hosted, node).await?;
-        let names = node_names(self.hosted).await?;
+        let node = requested(self.handles, node).await?;
+        let names = node_names(self.handles).await?;
         let mut pause = POLL_INTERVAL.0;
         let mut seen = String::new();
         let mut changed_at = Instant::now();

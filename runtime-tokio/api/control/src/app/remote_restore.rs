@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use super::Apps;
 use crate::boxed::boxed;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::lines;
 use crate::protocol::app::AppAnswer;
 use crate::protocol::{Failure, Reply};
@@ -72,9 +72,14 @@ impl TimedRestore {
     }
 
     /// Has `node`, which is called `node_name`, perform the restore.
-    pub(super) async fn forward(&self, hosted: &Hosted, node: NodeId, node_name: &str) -> Outcome {
+    pub(super) async fn forward(
+        &self,
+        handles: &NodeHandles,
+        node: NodeId,
+        node_name: &str,
+    ) -> Outcome {
         let name = &self.name;
-        let opened = timeout(OPENING_TIMEOUT, open(hosted, node)).await;
+        let opened = timeout(OPENING_TIMEOUT, open(handles, node)).await;
         let mut stream = opened.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
             Failure::unreachable(format!(
                 "`{name}` must be restored on {node_name}, which did not take the request ({error}). \
@@ -108,10 +113,10 @@ impl TimedRestore {
         lines::read(stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    async fn perform(self, hosted: &Hosted) -> Outcome {
+    async fn perform(self, handles: &NodeHandles) -> Outcome {
         let (replies, mut answers) = mpsc::channel(1);
-        let registry = Registry::new(hosted.node.cluster().with_timeout(REGISTRY_TIMEOUT));
-        let apps = Apps { hosted, registry, replies: &replies };
+        let registry = Registry::new(handles.node.cluster().with_timeout(REGISTRY_TIMEOUT));
+        let apps = Apps { handles, registry, replies: &replies };
         let source = Source::Time(self.at_ms);
         apps.restore_here(&self.name, self.database.as_ref(), source, self.yes).await?;
         match answers.try_recv() {
@@ -121,10 +126,10 @@ impl TimedRestore {
     }
 }
 
-async fn open(hosted: &Hosted, node: NodeId) -> io::Result<BufReader<Stream>> {
-    let joining = hosted.joining.as_ref();
+async fn open(handles: &NodeHandles, node: NodeId) -> io::Result<BufReader<Stream>> {
+    let joining = handles.joining.as_ref();
     let streams = joining.ok_or_else(|| io::Error::other("this node is not running"))?.streams();
-    let contacts = hosted.node.contacts().await.map_err(io::Error::other)?;
+    let contacts = handles.node.contacts().await.map_err(io::Error::other)?;
     let contact = contacts.into_iter().find(|contact| contact.node == node);
     let address = contact.ok_or_else(|| io::Error::other("its address is unknown"))?.address;
     let mut stream = BufReader::new(streams.open(&format!("{address}/{ROOM}"), node).await?);
@@ -134,26 +139,26 @@ async fn open(hosted: &Hosted, node: NodeId) -> io::Result<BufReader<Stream>> {
 }
 
 /// Performs the restores that other members of the cluster forward, until it is dropped.
-pub async fn serve(hosted: Hosted) {
-    let Some(mut incoming) = hosted.joining.as_ref().map(|it| it.streams().listen(ROOM)) else {
+pub async fn serve(handles: NodeHandles) {
+    let Some(mut incoming) = handles.joining.as_ref().map(|it| it.streams().listen(ROOM)) else {
         return;
     };
     let requests = futures_util::stream::unfold(&mut incoming, |incoming| async {
         incoming.next().await.map(|request| (request, incoming))
     });
-    let hosted = &hosted;
+    let handles = &handles;
     let answer = |(peer, stream): (NodeId, Stream)| async move {
-        if let Err(error) = boxed(|| serve_one(hosted, peer, stream)).await {
+        if let Err(error) = boxed(|| serve_one(handles, peer, stream)).await {
             warn!(peer = %peer.short(), %error, "cannot answer a forwarded restore");
         }
     };
     requests.for_each_concurrent(MAX_SERVED, answer).await;
 }
 
-async fn serve_one(hosted: &Hosted, peer: NodeId, stream: Stream) -> io::Result<()> {
+async fn serve_one(handles: &NodeHandles, peer: NodeId, stream: Stream) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     // Cluster members can already run any program on this node. Other members of the mesh cannot.
-    let cluster = hosted.node.cluster().status().await.map_err(io::Error::other)?;
+    let cluster = handles.node.cluster().status().await.map_err(io::Error::other)?;
     if !cluster.members.iter().any(|member| member.node == peer) {
         let refusal: Greeting = Err("this node is not a member of its cluster".into());
         lines::write(&mut stream, &refusal).await?;
@@ -168,7 +173,7 @@ async fn serve_one(hosted: &Hosted, peer: NodeId, stream: Stream) -> io::Result<
         info!(peer = %peer.short(), app = %request.name, "restoring at another node's request");
     }
     let outcome = tokio::select! {
-        outcome = request.perform(hosted) => outcome,
+        outcome = request.perform(handles) => outcome,
         // An interrupted command cancels the restore, as it does on this node.
         closed = stream.fill_buf() => return closed.map(drop),
     };

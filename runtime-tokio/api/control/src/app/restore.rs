@@ -88,8 +88,8 @@ impl Apps<'_> {
         source: Source,
         yes: bool,
     ) -> Result<(), Failure> {
-        let me = self.hosted.node.id();
-        let names = node_names(self.hosted).await?;
+        let me = self.handles.node.id();
+        let names = node_names(self.handles).await?;
         let error = match self.plan_restore(name, database, &source, &names).await {
             Ok(plan) => return self.perform_restore(plan, source, yes, &names).await,
             Err(error) => error,
@@ -98,7 +98,9 @@ impl Apps<'_> {
             let timed =
                 TimedRestore { name: name.clone(), database: database.cloned(), at_ms, yes };
             if let Some(node) = timed.site(&self.view().await?, me, &error) {
-                return self.send(timed.forward(self.hosted, node, &names.node(node)).await?).await;
+                return self
+                    .send(timed.forward(self.handles, node, &names.node(node)).await?)
+                    .await;
             }
         }
         Err(procedure_failure(me, name, error, &names))
@@ -111,9 +113,10 @@ impl Apps<'_> {
         source: Source,
         yes: bool,
     ) -> Result<(), Failure> {
-        let names = node_names(self.hosted).await?;
+        let names = node_names(self.handles).await?;
         let plan = self.plan_restore(name, database, &source, &names).await;
-        let plan = plan.map_err(|it| procedure_failure(self.hosted.node.id(), name, it, &names))?;
+        let plan =
+            plan.map_err(|it| procedure_failure(self.handles.node.id(), name, it, &names))?;
         self.perform_restore(plan, source, yes, &names).await
     }
 
@@ -138,7 +141,7 @@ impl Apps<'_> {
         names: &NodeNames,
     ) -> Result<(), Failure> {
         let name = &plan.app.definition.name;
-        let failed = |error| procedure_failure(self.hosted.node.id(), name, error, names);
+        let failed = |error| procedure_failure(self.handles.node.id(), name, error, names);
         if !yes {
             return self.send(AppAnswer::Restores(document(&plan, &source))).await;
         }
@@ -168,7 +171,8 @@ impl Apps<'_> {
     }
 
     pub(super) fn replica(&self, app: &App, database: &Name) -> Result<Database, Failure> {
-        let found = self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
+        let found =
+            self.handles.apps.as_ref().and_then(|it| it.database(&app.definition, database));
         found.ok_or_else(|| {
             Failure::refused("this node does not run applications: run the command on a node that was started with `--apps`")
         })
@@ -203,8 +207,8 @@ impl Apps<'_> {
         name: &Name,
         database: &Name,
     ) -> Result<(), Failure> {
-        let names = node_names(self.hosted).await?;
-        let checked = restore::check_sole_replica(view, name, database, self.hosted.node.id());
+        let names = node_names(self.handles).await?;
+        let checked = restore::check_sole_replica(view, name, database, self.handles.node.id());
         checked.map_err(|why| refusal(name, &why, &names))
     }
 }

@@ -15,7 +15,7 @@ use quorate_secrets::{MAX_VALUE_BYTES, Value};
 use tokio::time::{Instant, sleep};
 
 use super::{Apps, MAX_ATTEMPTS, POLL_INTERVAL};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::app::{AppAnswer, AppDoc};
 use crate::protocol::deploy::SecretDoc;
 use crate::protocol::{Code, Failure};
@@ -35,7 +35,7 @@ fn has_certificate_and_key(value: &Value) -> bool {
 
 impl Apps<'_> {
     fn secrets(&self) -> Secrets {
-        Secrets::new(&self.hosted.node)
+        Secrets::new(&self.handles.node)
     }
 
     pub(super) async fn load_secrets(&self) -> Result<secrets::Known, Failure> {
@@ -67,7 +67,7 @@ impl Apps<'_> {
         super::stacks::check_own_secret(&self.view().await?, name.as_str())?;
         for _ in 0..MAX_ATTEMPTS {
             let known = self.load_secrets().await?;
-            let identity = self.hosted.node.identity();
+            let identity = self.handles.node.identity();
             if known.get(name.as_str()).and_then(|it| it.open(name.as_str(), &identity)).as_ref()
                 == Some(value)
             {
@@ -191,7 +191,7 @@ impl Apps<'_> {
         for name in definition.all_secrets().filter(|it| !is_project(it) && **it != of_dry_run) {
             let value = known
                 .get(name.as_str())
-                .map(|it| it.open(name.as_str(), &self.hosted.node.identity()));
+                .map(|it| it.open(name.as_str(), &self.handles.node.identity()));
             let error = match value {
                 None => unset_error(definition, name),
                 Some(Some(value))
@@ -225,14 +225,14 @@ impl Apps<'_> {
 
 /// Returns why the application could not start in this zone, if one of its secrets is not set here.
 pub(crate) async fn missing(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     definition: &Definition,
     read: Read,
 ) -> Result<Option<SecretError>, ClusterError> {
     if definition.all_secrets().next().is_none() {
         return Ok(None);
     }
-    let known = Secrets::new(&hosted.node).load(read).await?;
+    let known = Secrets::new(&handles.node).load(read).await?;
     let unset = definition.all_secrets().find(|name| known.get(name.as_str()).is_none());
     Ok(unset.map(|name| unset_error(definition, name)))
 }

@@ -10,7 +10,7 @@ use super::logs::Log;
 use super::stacks::stack_of;
 use super::{Apps, requested};
 use crate::protocol::Failure;
-use crate::protocol::deploy::{ServiceAsk, StackServiceDoc};
+use crate::protocol::deploy::{StackServiceDoc, StackServiceRequest};
 
 /// Maximum length of the reason for a failed restart, in bytes.
 const MAX_REASON_BYTES: usize = 4 << 10;
@@ -39,11 +39,11 @@ impl Apps<'_> {
         &self,
         name: &Name,
         service: &str,
-        ask: ServiceAsk,
+        ask: StackServiceRequest,
     ) -> Result<(), Failure> {
         // A log is available without a quorum.
         let heard = self.registry.heard().await.ok().filter(|it| it.app(name).is_some());
-        let view = match heard.filter(|_| matches!(ask, ServiceAsk::Logs { .. })) {
+        let view = match heard.filter(|_| matches!(ask, StackServiceRequest::Logs { .. })) {
             Some(view) => view,
             None => self.view().await?,
         };
@@ -51,14 +51,16 @@ impl Apps<'_> {
             .service(Some(service))
             .map_err(|why| Failure::not_found(why.to_string()))?;
         match ask {
-            ServiceAsk::Logs { lines, node, follow } => {
+            StackServiceRequest::Logs { lines, node, follow } => {
                 let log = Log { app: name, part: Some(output_name(service)) };
                 let lines = usize::try_from(lines).unwrap_or(usize::MAX);
-                self.logs(&log, lines, requested(self.hosted, node).await?, follow).await
+                self.logs(&log, lines, requested(self.handles, node).await?, follow).await
             }
-            ServiceAsk::Exec { run } => self.exec(name, Some(service), run, None, false).await,
-            ServiceAsk::Restart => self.restart_service(name, service).await,
-            ServiceAsk::Usage => self.usage(name, Some(service)).await,
+            StackServiceRequest::Exec { run } => {
+                self.exec(name, Some(service), run, None, false).await
+            }
+            StackServiceRequest::Restart => self.restart_service(name, service).await,
+            StackServiceRequest::Usage => self.usage(name, Some(service)).await,
         }
     }
 

@@ -55,7 +55,7 @@ pub(super) struct NewProject<'a> {
 
 impl Apps<'_> {
     pub(super) async fn open_project(&self, stack: &Stack) -> Result<Project, Failure> {
-        let value = Secrets::new(&self.hosted.node).open(stack.project.as_str()).await;
+        let value = Secrets::new(&self.handles.node).open(stack.project.as_str()).await;
         let value = value.map_err(|error| {
             Failure::refused(format!("its Compose project is missing: {error}"))
         })?;
@@ -95,7 +95,7 @@ impl Apps<'_> {
             )));
         }
         let known = self.load_secrets().await?;
-        let identity = self.hosted.node.identity();
+        let identity = self.handles.node.identity();
         let is_same = |name: &str| {
             known.get(name).and_then(|it| it.open(name, &identity)).as_ref()
                 == Some(&upload.project)
@@ -169,7 +169,7 @@ impl Apps<'_> {
             definition.stack.as_ref().filter(|_| !new.is_stored)
         {
             let stored =
-                Secrets::new(&self.hosted.node).set(name.as_str(), &new.upload.project).await;
+                Secrets::new(&self.handles.node).set(name.as_str(), &new.upload.project).await;
             stored.map_err(|error| Failure::refused(error.to_string()))?;
             self.await_sharing(view, name).await?;
         }

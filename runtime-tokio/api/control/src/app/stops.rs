@@ -20,7 +20,7 @@ impl Apps<'_> {
         name: Option<Name>,
         node: Option<String>,
     ) -> Result<(), Failure> {
-        let node = requested(self.hosted, node).await?;
+        let node = requested(self.handles, node).await?;
         let view = self.view().await?;
         let mut done = "unchanged";
         for ((app, at), seen) in &view.deployments().stops {

@@ -39,7 +39,7 @@ struct Position {
 impl Apps<'_> {
     pub(super) async fn traffic(&self, name: &Name) -> Result<(), Failure> {
         let view = self.served_view(name).await?;
-        let names = node_names(self.hosted).await?;
+        let names = node_names(self.handles).await?;
         let complete_ms = now_ms() - SAMPLE_DELAY_MS;
         let read = |instances: Instances, node| {
             let name = name.clone();
@@ -156,7 +156,7 @@ impl Apps<'_> {
     }
 
     async fn send_gap(&self, node: NodeId, why: &str) -> Result<(), Failure> {
-        let name = node_names(self.hosted).await?.node(node);
+        let name = node_names(self.handles).await?.node(node);
         let note = format!("requests through {name} are missing: {why}");
         self.send(AppAnswer::AccessGap { node: node.to_string(), note }).await
     }

@@ -134,11 +134,11 @@ impl Apps<'_> {
         let archive =
             quorate_core::apps::definition::files::ARCHIVE.parse().expect("it is a valid name");
         let last = Replicas::of(view, name, &archive).primary();
-        let Some(node) = last.filter(|node| *node != self.hosted.node.id()) else { return Ok(()) };
+        let Some(node) = last.filter(|node| *node != self.handles.node.id()) else { return Ok(()) };
         Err(Failure::refused(format!(
             "`{name}` last had its `files` on {}, and this node's may be outdated: run the command there, \
              or choose a directory with `--from`",
-            node_names(self.hosted).await?.node(node)
+            node_names(self.handles).await?.node(node)
         )))
     }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::log;
 use crate::date::now_ms;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::properties::Audit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,22 +27,22 @@ struct Seen {
     zone_epoch: Option<u64>,
 }
 
-pub(super) async fn observe(hosted: &Hosted) {
+pub(super) async fn observe(handles: &NodeHandles) {
     let (started_ms, mut led, mut seen) = (now_ms(), None, BTreeMap::<Name, Seen>::new());
-    let record = |action, subject| log(hosted, Audit { action, subject, frequent: false });
+    let record = |action, subject| log(handles, Audit { action, subject, frequent: false });
     loop {
         sleep(POLL_INTERVAL).await;
-        if let Ok(status) = hosted.node.cluster().status().await
+        if let Ok(status) = handles.node.cluster().status().await
             && status.role == Role::Leader
             && led.replace(status.ballot.number) != led
         {
             record("elect leader", format!("epoch {}", status.ballot.number)).await;
         }
-        let (Some(apps), Some(logs)) = (&hosted.apps, &hosted.logs) else { continue };
+        let (Some(apps), Some(logs)) = (&handles.apps, &handles.logs) else { continue };
         for (name, report) in apps.here().into_iter().filter(|(_, it)| it.state == State::Ready) {
             let seen = seen.entry(name.clone()).or_default();
             if let Some(last) = logs.moves().of(&name).pop()
-                && last.to.0 == hosted.node.id()
+                && last.to.0 == handles.node.id()
                 && last.at_ms + last.duration_ms >= started_ms
                 && let Some(from) = last.from
                 && seen.moved_ms.replace(last.at_ms) != seen.moved_ms
@@ -52,7 +52,7 @@ pub(super) async fn observe(hosted: &Hosted) {
                 record(action, format!("{name} from {from}")).await;
             }
             if std::mem::replace(&mut seen.token, report.token) != report.token
-                && let Ok(Some(app)) = Registry::new(hosted.node.cluster()).heard_app(&name).await
+                && let Ok(Some(app)) = Registry::new(handles.node.cluster()).heard_app(&name).await
                 && let Some(zone) = app.zone
                 && seen.zone_epoch.replace(zone.claim.epoch) != seen.zone_epoch
             {

@@ -29,7 +29,7 @@ use tracing::{debug, warn};
 use super::events;
 use super::files::{Files, parse};
 use crate::date::now_ms;
-use crate::handles::{Hosted, blocking};
+use crate::handles::{NodeHandles, blocking};
 use crate::lines;
 use crate::protocol::audit::AuditRecord;
 
@@ -51,7 +51,7 @@ const RECENT_BYTES: u64 = 64 << 10;
 type Connection = BufReader<Stream>;
 
 struct Replicator {
-    hosted: Hosted,
+    handles: NodeHandles,
     streams: Streams,
     files: Files,
     retention_days: u64,
@@ -60,12 +60,12 @@ struct Replicator {
 }
 
 /// Replicates the audit log of a running node, and records its elections and failovers.
-pub async fn serve(hosted: Hosted, retention: Duration) {
-    let Some(streams) = hosted.joining.as_ref().map(|it| it.streams().clone()) else { return };
+pub async fn serve(handles: NodeHandles, retention: Duration) {
+    let Some(streams) = handles.joining.as_ref().map(|it| it.streams().clone()) else { return };
     let retention_days = retention.as_secs().div_ceil(DAY_MS / 1_000);
-    let (files, known) = (Files::of(&hosted.data), Mutex::default());
-    let this = Arc::new(Replicator { hosted, streams, files, retention_days, known });
-    tokio::join!(Arc::clone(&this).accept(), this.spread(), events::observe(&this.hosted));
+    let (files, known) = (Files::of(&handles.data), Mutex::default());
+    let this = Arc::new(Replicator { handles, streams, files, retention_days, known });
+    tokio::join!(Arc::clone(&this).accept(), this.spread(), events::observe(&this.handles));
 }
 
 fn id_of(record: &AuditRecord) -> Option<u64> {
@@ -105,7 +105,7 @@ impl Replicator {
         *read = sizes;
         let horizon = index.horizon(now_ms() / DAY_MS, self.retention_days);
         bug!(audit_retention_trusts_the_clock => let horizon = now_ms() / DAY_MS - self.retention_days);
-        if let Some(scrubber) = &self.hosted.scrubber {
+        if let Some(scrubber) = &self.handles.scrubber {
             scrubber.state().audit_horizon = horizon;
             self.files.report_losses(scrubber)?;
         }
@@ -178,13 +178,13 @@ impl Replicator {
 
     /// Returns the peers that have an open connection.
     async fn connected(&self) -> Vec<NodeId> {
-        let peers = self.hosted.node.peers().await.map_or_default(|(peers, _)| peers);
+        let peers = self.handles.node.peers().await.map_or_default(|(peers, _)| peers);
         peers.into_iter().filter(|peer| peer.open).map(|peer| peer.node).collect()
     }
 
     /// Fails unless the peer is a full member. A mirror must not see the log.
     async fn check_member(&self, peer: NodeId) -> io::Result<()> {
-        match self.hosted.node.standing(peer).await.map_err(io::Error::other)? {
+        match self.handles.node.standing(peer).await.map_err(io::Error::other)? {
             Some(State::Active) => Ok(()),
             _ => Err(io::ErrorKind::PermissionDenied.into()),
         }
@@ -192,7 +192,7 @@ impl Replicator {
 
     async fn initiate(&self, peer: NodeId, summary: &(Day, Summary)) -> io::Result<()> {
         self.check_member(peer).await?;
-        let contacts = self.hosted.node.contacts().await.map_err(io::Error::other)?;
+        let contacts = self.handles.node.contacts().await.map_err(io::Error::other)?;
         let contact = contacts.into_iter().find(|contact| contact.node == peer);
         let address = contact.ok_or_else(|| io::Error::other("its address is unknown"))?.address;
         let mut stream =

@@ -30,8 +30,8 @@ use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
-use crate::handles::{Hosted, REPLY_QUEUE};
-use crate::protocol::app::AppAsk;
+use crate::handles::{NodeHandles, REPLY_QUEUE};
+use crate::protocol::app::AppRequest;
 use crate::protocol::backup::RestoreOptions;
 use crate::protocol::{Code, Failure};
 use crate::refusals::procedure_failure;
@@ -63,9 +63,9 @@ pub(super) fn databases<'a>(source: &'a Source<'_>, app: &App) -> Option<Vec<Sav
 
 impl SavedDatabase<'_> {
     /// Returns the path of this database on this node.
-    pub(super) fn path(&self, hosted: &Hosted, app: &App) -> Result<PathBuf, Failure> {
+    pub(super) fn path(&self, handles: &NodeHandles, app: &App) -> Result<PathBuf, Failure> {
         let database =
-            hosted.apps.as_ref().and_then(|apps| apps.database(&app.definition, &self.name));
+            handles.apps.as_ref().and_then(|apps| apps.database(&app.definition, &self.name));
         let no_apps = || refused("this node does not run applications: start it with `--apps`");
         Ok(database.ok_or_else(no_apps)?.path().to_owned())
     }
@@ -135,14 +135,14 @@ pub(super) fn check_vacant(path: &Path) -> Result<(), Failure> {
 }
 
 /// Returns whether the application is defined in the cluster.
-pub(super) async fn exists(hosted: &Hosted, name: &Name) -> Result<bool, Failure> {
-    let found = Registry::new(hosted.node.cluster()).app(name).await;
-    Ok(found.map_err(|error| cluster_failure(hosted, &error))?.0.is_some())
+pub(super) async fn exists(handles: &NodeHandles, name: &Name) -> Result<bool, Failure> {
+    let found = Registry::new(handles.node.cluster()).app(name).await;
+    Ok(found.map_err(|error| cluster_failure(handles, &error))?.0.is_some())
 }
 
 /// Restores one application's definition and databases into the running cluster. Returns what is left to do.
 pub(super) async fn restore(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     source: &Source<'_>,
     name: &Name,
     options: &RestoreOptions,
@@ -156,8 +156,8 @@ pub(super) async fn restore(
     let (mut saved, secrets) = saved.ok_or_else(|| not_found(format!("application `{name}`")))?;
     let all =
         databases(source, &saved).ok_or_else(|| not_found(format!("database of `{name}`")))?;
-    let (registry, mut todo) = (Registry::new(hosted.node.cluster()), Vec::new());
-    let failed = |error| cluster_failure(hosted, &error);
+    let (registry, mut todo) = (Registry::new(handles.node.cluster()), Vec::new());
+    let failed = |error| cluster_failure(handles, &error);
     let (before, ..) = registry.app(name).await.map_err(failed)?;
     let admitted = admit_app(&saved, before.as_ref(), options.overwrite, options.stopped);
     let afterwards = admitted.map_err(|refusal| match refusal {
@@ -171,18 +171,18 @@ pub(super) async fn restore(
     // Unlike `app apply`, a restore does not wait for unreachable members: they may be why it is needed.
     saved.definition.check_supported(&view, &[]).map_err(|why| refused(why.to_string()))?;
     let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
-    todo.extend(check_artifact(hosted, &saved, &secrets, is_serving).await?);
-    todo.extend(missing_secrets(hosted, &saved, is_serving).await?);
-    todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
+    todo.extend(check_artifact(handles, &saved, &secrets, is_serving).await?);
+    todo.extend(missing_secrets(handles, &saved, is_serving).await?);
+    todo.extend(unpin(handles, &mut saved, before.as_ref()).await?);
     todo.extend(match &before {
         Some(before) => reverted_keys(before, &saved),
         None => shared_snapshots_advice(&saved),
     });
-    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
-    let directory = directory.map_err(at(&hosted.data))?;
+    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&handles.data);
+    let directory = directory.map_err(at(&handles.data))?;
     let mut paths = Vec::new();
     for database in &all {
-        let path = database.path(hosted, &saved)?;
+        let path = database.path(handles, &saved)?;
         // The file may belong to another cluster on this machine.
         let is_absolute = saved.definition.database[&database.name].path.starts_with('/');
         if is_absolute && before.is_none() && view.synced(name, &database.name).is_none() {
@@ -192,7 +192,7 @@ pub(super) async fn restore(
         let created = path.ancestors().take_while(|above| !above.exists()).count();
         paths.push((path, created));
     }
-    let files = SavedFiles { hosted, app: name, directory: directory.path() };
+    let files = SavedFiles { handles, app: name, directory: directory.path() };
     let outdated = check_outdated(&registry, &saved, &source.manifest.origin, before.is_some());
     let hold = if is_snapshot { None } else { outdated.await.map_err(failed)? };
     let zones = matches!(afterwards, Afterwards::AwaitZones).then(|| zones_advice(name));
@@ -205,11 +205,11 @@ pub(super) async fn restore(
             todo.extend(database.set_owners(path, directories));
         }
     }
-    replaced.map_err(|error| procedure_failure(hosted.node.id(), name, error, &ShortIds))?;
+    replaced.map_err(|error| procedure_failure(handles.node.id(), name, error, &ShortIds))?;
     match (hold, afterwards) {
         (Some(reason), _) => todo.push(reason),
         (None, Afterwards::Start) => {
-            perform(hosted, AppAsk::Start { name: name.clone(), force: false }).await?;
+            perform(handles, AppRequest::Start { name: name.clone(), force: false }).await?;
         }
         (None, _) => todo.push(format!("`{name}` is stopped: `quorate app start {name}`")),
     }
@@ -255,14 +255,14 @@ async fn check_outdated(
 /// Returns advice if the store lacks the artifact of `saved`, or fails if that would take down an
 /// application that `is_serving`.
 async fn check_artifact(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     saved: &App,
     secrets: &[Item],
     is_serving: bool,
 ) -> Result<Option<String>, Failure> {
     let Some(artifact) = Artifact::of(&saved.definition) else { return Ok(None) };
     let name = &saved.definition.name;
-    if recover_artifact(hosted, &artifact, secrets).await? {
+    if recover_artifact(handles, &artifact, secrets).await? {
         return Ok(None);
     }
     let why = format!("the cluster no longer has the artifact that `{name}` had in this backup");
@@ -306,14 +306,14 @@ pub(super) fn shared_snapshots_advice(app: &App) -> Option<String> {
 
 /// Returns advice for each secret that `saved` needs and the cluster lacks.
 async fn missing_secrets(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     saved: &App,
     is_serving: bool,
 ) -> Result<Vec<String>, Failure> {
     let mut todo = Vec::new();
     for name in saved.definition.all_secrets().collect::<Vec<_>>() {
-        let found = hosted.node.cluster().get(secret_key(name.as_str()), Read::Linearizable).await;
-        if found.map_err(|error| cluster_failure(hosted, &error))?.1.is_none() {
+        let found = handles.node.cluster().get(secret_key(name.as_str()), Read::Linearizable).await;
+        if found.map_err(|error| cluster_failure(handles, &error))?.1.is_none() {
             if is_serving && saved.definition.version_secrets().any(|it| it == name) {
                 let what = match saved.definition.stack {
                     Some(_) => "Compose project",
@@ -334,12 +334,12 @@ async fn missing_secrets(
 
 /// Replaces placement on nodes that this mesh does not have by the `current` placement. Returns advice if there is none.
 async fn unpin(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     saved: &mut App,
     current: Option<&App>,
 ) -> Result<Option<String>, Failure> {
     let definition = &mut saved.definition;
-    if are_members(hosted, &definition.place.nodes).await? {
+    if are_members(handles, &definition.place.nodes).await? {
         return Ok(None);
     }
     let nodes = current.map(|app| app.definition.place.nodes.clone());
@@ -376,14 +376,14 @@ pub(super) fn zones_advice(name: &Name) -> String {
     )
 }
 
-async fn are_members(hosted: &Hosted, nodes: &[String]) -> Result<bool, Failure> {
-    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+async fn are_members(handles: &NodeHandles, nodes: &[String]) -> Result<bool, Failure> {
+    let members = handles.node.quick_status().await.map_err(node_failure)?.members;
     Ok(nodes.iter().all(|node| members.iter().any(|member| member.node.to_string() == *node)))
 }
 
 /// The backup's databases, each in a file of its name.
 struct SavedFiles<'a> {
-    hosted: &'a Hosted,
+    handles: &'a NodeHandles,
     app: &'a Name,
     directory: &'a Path,
 }
@@ -392,21 +392,21 @@ impl SavedDatabases for SavedFiles<'_> {
     type Error = Failure;
 
     async fn restore(&self, database: &Name, is_confirmed: bool) -> Result<(), Failure> {
-        let request = AppAsk::Restore {
+        let request = AppRequest::Restore {
             name: self.app.clone(),
             database: Some(database.clone()),
             at_ms: None,
             from: Some(self.directory.join(database.as_str()).to_string_lossy().into_owned()),
             yes: is_confirmed,
         };
-        perform(self.hosted, request).await
+        perform(self.handles, request).await
     }
 }
 
 /// Executes an application request and discards its replies.
-async fn perform(hosted: &Hosted, request: AppAsk) -> Result<(), Failure> {
+async fn perform(handles: &NodeHandles, request: AppRequest) -> Result<(), Failure> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
     let answer =
-        async move { boxed(|| crate::app::answer(hosted, TIMEOUT_MS, request, &sender)).await };
+        async move { boxed(|| crate::app::answer(handles, TIMEOUT_MS, request, &sender)).await };
     tokio::join!(answer, async { while replies.recv().await.is_some() {} }).0
 }

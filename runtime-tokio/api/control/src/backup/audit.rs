@@ -4,14 +4,14 @@ use quorate_backup::Contents;
 
 use super::support::{Source, at, blocking, failure, reply, send_bytes};
 use crate::audit::files::{Files, parse};
-use crate::handles::{Hosted, Replies};
+use crate::handles::{NodeHandles, Replies};
 use crate::lines;
 use crate::protocol::Failure;
 use crate::protocol::audit::AuditQuery;
 use crate::protocol::backup::BackupAnswer;
 
-pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
-    let files = Files::of(&hosted.data);
+pub(super) async fn export(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
+    let files = Files::of(&handles.data);
     reply(replies, BackupAnswer::PartStart { label: "the audit log".into(), bytes: None }).await?;
     for day in files.sizes().unwrap_or_default().into_keys() {
         let files = files.clone();
@@ -32,15 +32,16 @@ pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Fai
 
 /// Adds the backup's records to this node's. Repeating that only stores duplicates, which no query
 /// returns.
-pub(super) async fn restore(hosted: &Hosted, source: &Source<'_>) -> Result<(), Failure> {
+pub(super) async fn restore(handles: &NodeHandles, source: &Source<'_>) -> Result<(), Failure> {
     for part in source.manifest.parts.iter().filter(|part| part.contents == Contents::Audit) {
         let (mut reader, mut text) = (source.repository.read(part), Vec::new());
         while let Some(chunk) = reader.next().await.map_err(failure)? {
             text.extend_from_slice(&chunk);
             let whole = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-            let (files, records) = (Files::of(&hosted.data), Vec::from_iter(parse(&text[..whole])));
+            let (files, records) =
+                (Files::of(&handles.data), Vec::from_iter(parse(&text[..whole])));
             text.drain(..whole);
-            blocking(move || files.append(&records)).await.map_err(at(&hosted.data))?;
+            blocking(move || files.append(&records)).await.map_err(at(&handles.data))?;
         }
     }
     Ok(())

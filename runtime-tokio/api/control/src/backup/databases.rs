@@ -27,7 +27,7 @@ use tracing::{debug, info};
 
 use super::support::{PIECE_BYTES, backups, blocking, reply, send_bytes};
 use crate::backup_state::TEMPORARY;
-use crate::handles::{Hosted, Replies};
+use crate::handles::{NodeHandles, Replies};
 use crate::lines;
 use crate::protocol::backup::BackupAnswer;
 use crate::protocol::{Code, Failure};
@@ -54,7 +54,11 @@ struct Header {
 }
 
 /// Exports the databases of all applications in `view`.
-pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> Result<(), Failure> {
+pub(super) async fn export(
+    handles: &NodeHandles,
+    view: &View,
+    replies: &Replies,
+) -> Result<(), Failure> {
     let unread: Vec<Name> = view.unread().cloned().collect();
     for name in unread {
         let what =
@@ -75,7 +79,7 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
             reply(replies, BackupAnswer::Note { text }).await?;
         }
         for name in record.definition.copy_order().collect::<Vec<_>>() {
-            let export = DatabaseExport { hosted, app, name, replies };
+            let export = DatabaseExport { handles, app, name, replies };
             export.source(view).copy_or_report(&export).await?;
         }
     }
@@ -96,17 +100,17 @@ fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Optio
 
 /// Exports a database from the first replica that delivers it.
 pub(super) async fn from_any_replica(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
 ) -> Result<Copied<Baseline>, Failure> {
-    let export = DatabaseExport { hosted, app, name, replies };
+    let export = DatabaseExport { handles, app, name, replies };
     export.source(view).copy_from_any(&export).await
 }
 
 struct DatabaseExport<'a> {
-    hosted: &'a Hosted,
+    handles: &'a NodeHandles,
     app: &'a Name,
     name: &'a Name,
     replies: &'a Replies,
@@ -123,22 +127,22 @@ impl DatabaseExport<'_> {
         Source {
             app: self.app,
             name: self.name,
-            nodes: replicas.backup_sources(self.hosted.node.id()),
+            nodes: replicas.backup_sources(self.handles.node.id()),
             has_primary: replicas.primary().is_some(),
             has_run: view.synced(self.app, self.name).is_some(),
         }
     }
 
     async fn request(&self, node: NodeId) -> io::Result<(Header, Transfer)> {
-        let DatabaseExport { hosted, app, name, .. } = *self;
-        if node == hosted.node.id() {
-            let (header, file) = snapshot(hosted, app, name).await?;
+        let DatabaseExport { handles, app, name, .. } = *self;
+        if node == handles.node.id() {
+            let (header, file) = snapshot(handles, app, name).await?;
             return Ok((header, Transfer::Local(file)));
         }
-        let contacts = hosted.node.contacts().await.map_err(io::Error::other)?;
+        let contacts = handles.node.contacts().await.map_err(io::Error::other)?;
         let contact = contacts.into_iter().find(|contact| contact.node == node);
         let contact = contact.ok_or_else(|| io::Error::other("its address is unknown"))?;
-        let streams = backups(hosted).map_err(|it| io::Error::other(it.message))?.streams();
+        let streams = backups(handles).map_err(|it| io::Error::other(it.message))?.streams();
         let mut stream =
             BufReader::new(streams.open(&format!("{}/{ROOM}", contact.address), node).await?);
         lines::write(&mut stream, &(app, name)).await?;
@@ -199,10 +203,14 @@ impl Export for DatabaseExport<'_> {
 }
 
 /// Takes a snapshot of the local replica. The file is already unlinked, so nothing is left behind.
-async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Header, Arc<File>)> {
-    let apps = hosted.apps.as_ref().ok_or_else(|| io::Error::other("it runs without --apps"))?;
+async fn snapshot(
+    handles: &NodeHandles,
+    app: &Name,
+    name: &Name,
+) -> io::Result<(Header, Arc<File>)> {
+    let apps = handles.apps.as_ref().ok_or_else(|| io::Error::other("it runs without --apps"))?;
     let record =
-        Registry::new(hosted.node.cluster()).heard_app(app).await.map_err(io::Error::other)?;
+        Registry::new(handles.node.cluster()).heard_app(app).await.map_err(io::Error::other)?;
     let database = record.and_then(|record| apps.database(&record.definition, name));
     let database = database.ok_or_else(|| {
         io::Error::other("it has no open replica, and cannot open one without a quorum")
@@ -213,15 +221,16 @@ async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Heade
             Header { bytes, owners: Vec::new(), corruption: None, baseline: Some(baseline) };
         return Ok((header, Arc::new(pipe)));
     }
-    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data)?;
+    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&handles.data)?;
     let path = directory.path().join("snapshot.db");
     let pages = timeout(SNAPSHOT_TIMEOUT, database.snapshot(&path)).await?;
     let baseline = Some(pages.map_err(io::Error::other)?.into());
     let file = File::open(&path)?;
     let corruption = blocking(move || Ok(find_corruption(&path))).await?;
     // The last replica is copied even if it is not trusted.
-    let view = Registry::new(hosted.node.cluster()).heard().await.map_err(io::Error::other)?;
-    let is_lost = Replicas::of(&view, app, name).report(hosted.node.id()).is_some_and(|it| it.lost);
+    let view = Registry::new(handles.node.cluster()).heard().await.map_err(io::Error::other)?;
+    let is_lost =
+        Replicas::of(&view, app, name).report(handles.node.id()).is_some_and(|it| it.lost);
     let is_open = |it: &Damage| it.file == database.path() && !it.is_repaired && !it.is_abandoned;
     let is_damaged = is_lost || apps.damage().iter().any(is_open);
     let corruption =
@@ -245,34 +254,34 @@ pub(super) async fn next_piece(file: &Arc<File>) -> io::Result<Option<Vec<u8>>> 
 }
 
 /// Serves snapshots to the other members of the cluster.
-pub(super) async fn serve(hosted: Arc<Hosted>) {
-    let Ok(backups) = backups(&hosted) else { return };
+pub(super) async fn serve(handles: Arc<NodeHandles>) {
+    let Ok(backups) = backups(&handles) else { return };
     let (mut incoming, mut serving) = (backups.streams().listen(ROOM), JoinSet::new());
     while let Some((peer, stream)) = incoming.next().await {
         while serving.try_join_next().is_some() {}
         if serving.len() >= MAX_SERVING {
             serving.join_next().await;
         }
-        let hosted = Arc::clone(&hosted);
+        let handles = Arc::clone(&handles);
         serving.spawn(task::boxed(async move {
-            if let Err(error) = serve_one(&hosted, peer, stream).await {
+            if let Err(error) = serve_one(&handles, peer, stream).await {
                 debug!(peer = %peer.short(), %error, "failed to send a database snapshot");
             }
         }));
     }
 }
 
-async fn serve_one(hosted: &Hosted, peer: NodeId, stream: Stream) -> io::Result<()> {
+async fn serve_one(handles: &NodeHandles, peer: NodeId, stream: Stream) -> io::Result<()> {
     // Only cluster members may fetch snapshots: they can already run any program on this node.
     // Other mesh members cannot.
-    let cluster = hosted.node.cluster().status().await.map_err(io::Error::other)?;
+    let cluster = handles.node.cluster().status().await.map_err(io::Error::other)?;
     if !cluster.members.iter().any(|member| member.node == peer) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     let mut stream = BufReader::new(stream);
     let request: Option<(Name, Name)> = timeout(STALL_TIMEOUT, lines::read(&mut stream)).await??;
     let (app, name) = request.ok_or(io::ErrorKind::UnexpectedEof)?;
-    match snapshot(hosted, &app, &name).await {
+    match snapshot(handles, &app, &name).await {
         Ok((header, file)) => {
             info!(peer = %peer.short(), %app, database = %name, "sending a database snapshot for a backup");
             lines::write(&mut stream, &Ok::<_, String>(header)).await?;

@@ -31,7 +31,7 @@ use crate::app::restoring;
 use crate::cluster::incomplete;
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::handles::{Hosted, Replies};
+use crate::handles::{NodeHandles, Replies};
 use crate::protocol::Failure;
 use crate::protocol::backup::BackupAnswer;
 use crate::stores::{Store, visit_all, visit_stopped};
@@ -57,12 +57,12 @@ struct Capture {
 }
 
 pub(super) async fn export(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     is_encrypted: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let node = &hosted.node;
-    if Marker::read(&hosted.data)?.is_some() {
+    let node = &handles.node;
+    if Marker::read(&handles.data)?.is_some() {
         return Err(refused("this node has an unfinished restore: see `quorate doctor`"));
     }
     let status = node.quick_status().await.map_err(node_failure)?;
@@ -76,21 +76,21 @@ pub(super) async fn export(
     if state == Some(State::Removed) {
         missing(replies, "later writes: this node was removed from the mesh".into()).await?;
     }
-    stores(hosted, replies).await?;
-    if crate::mirror::backup::describe_last(hosted).await.is_some() {
+    stores(handles, replies).await?;
+    if crate::mirror::backup::describe_last(handles).await.is_some() {
         let text =
             "the stores that this node mirrors are not included: use `quorate mirror backup`";
         note(replies, text.into()).await?;
     }
-    audit::export(hosted, replies).await?;
+    audit::export(handles, replies).await?;
     if !status.in_cluster {
         let text =
             "this node is not in a cluster, so the backup contains no registry and no applications";
         let is_alone = status.members.len() == 1;
         return if is_alone { Ok(()) } else { note(replies, text.into()).await };
     }
-    match registry(hosted, is_encrypted, replies).await? {
-        Some(view) => databases::export(hosted, &view, replies).await,
+    match registry(handles, is_encrypted, replies).await? {
+        Some(view) => databases::export(handles, &view, replies).await,
         None => Ok(()),
     }
 }
@@ -108,14 +108,14 @@ async fn start(replies: &Replies, label: String, bytes: Option<u64>) -> Result<(
 }
 
 /// Exports every declared store, and reports each one that cannot be exported.
-async fn stores(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
+async fn stores(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
     // A store that a peer has just created must be known and open before the others are captured.
-    hosted.node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
-    let mut left = declared::all(&hosted.node).await.map_err(node_failure)?;
-    if let Some(stores) = &hosted.stores {
+    handles.node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
+    let mut left = declared::all(&handles.node).await.map_err(node_failure)?;
+    if let Some(stores) = &handles.stores {
         stores.refresh().await;
     }
-    for (name, captured) in visit_all(hosted, capture).await? {
+    for (name, captured) in visit_all(handles, capture).await? {
         left.retain(|store| store.name != name);
         let exported = match captured {
             Ok(captured) => store(&name, captured, replies).await,
@@ -127,13 +127,13 @@ async fn stores(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
     }
     for declared in left {
         let name = declared.name.clone();
-        if directory(&hosted.data, &declared).exists() {
+        if directory(&handles.data, &declared).exists() {
             let label = name.as_str();
             let visit = |closed| async move { store(label, capture(closed).await?, replies).await };
-            if let Err(why) = visit_stopped(hosted, declared, &visit).await {
+            if let Err(why) = visit_stopped(handles, declared, &visit).await {
                 missing(replies, format!("store `{name}`: {why}")).await?;
             }
-        } else if declared.archived || !declared.is_for(&hosted.node.id()) {
+        } else if declared.archived || !declared.is_for(&handles.node.id()) {
             let text =
                 format!("store `{name}` is not on this node: back it up on one of its members");
             note(replies, text).await?;
@@ -145,33 +145,34 @@ async fn stores(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
 }
 
 async fn capture(store: Store) -> Result<Capture, Failure> {
-    let node = &store.hosted.node;
+    let node = &store.handles.node;
     let mut in_sync = 0;
-    if store.hosted.running {
+    if store.handles.running {
         let synced = node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
         in_sync = synced.iter().filter(|peer| peer.in_sync).count();
     }
     let snapshot = node.snapshot().await.map_err(node_failure)?;
     let status = node.quick_status().await.map_err(node_failure)?;
     let blobs = snapshot.references().await.map_err(node_failure)?;
-    bug!(backup_omits_secondary_blobs => let blobs = match home_of(&store.hosted.data).is_some() {
+    bug!(backup_omits_secondary_blobs => let blobs = match home_of(&store.handles.data).is_some() {
         true => BTreeMap::new(),
         false => blobs,
     });
-    let pins =
-        node.shelf().map(|blob_store| blobs.keys().map(|hash| blob_store.pin(*hash)).collect());
+    let pins = node
+        .blob_store()
+        .map(|blob_store| blobs.keys().map(|hash| blob_store.pin(*hash)).collect());
     let sealing = status.node.sealing;
     let unreadable = sealing.map_or(0, |sealing| sealing.sealed + sealing.opening);
     let is_member = status.members.iter().any(|member| member.node == node.id());
     let defect = if unreadable > 0 {
         Some(format!("this node cannot decrypt {unreadable} of its entries"))
-    } else if store.hosted.running && (!is_member || (status.suspect && !status.node.writable)) {
+    } else if store.handles.running && (!is_member || (status.suspect && !status.node.writable)) {
         Some("this node is still catching up with the other members".to_owned())
     } else {
         half_restored::is_marked_in(&snapshot).await?.then(|| half_restored::CAUSE.to_owned())
     };
     let active = status.members.iter().filter(|member| member.state == State::Active).count();
-    let expected = match (store.hosted.running, status.node.large) {
+    let expected = match (store.handles.running, status.node.large) {
         (false, _) => 0,
         (true, true) => 1,
         (true, false) => active.saturating_sub(1),
@@ -306,7 +307,7 @@ async fn rows(
 async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> Result<(), Failure> {
     let item =
         Item { key: Vec::new(), value: Value::Register(reference.text().into()), conflict: false };
-    let download = captured.store.hosted.node.download(&item, 0..u64::MAX);
+    let download = captured.store.handles.node.download(&item, 0..u64::MAX);
     let mut download = download.expect("a register can be downloaded");
     while let Some(piece) = download.next().await.map_err(|error| node_failure(error.into()))? {
         send_bytes(replies, piece).await?;
@@ -337,15 +338,15 @@ async fn report_gaps(
 
 /// Sends the registry without its leased keys, and returns the applications in it.
 async fn registry(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     is_encrypted: bool,
     replies: &Replies,
 ) -> Result<Option<View>, Failure> {
-    let cluster = hosted.node.cluster().with_timeout(REGISTRY_TIMEOUT);
+    let cluster = handles.node.cluster().with_timeout(REGISTRY_TIMEOUT);
     let snapshot = match cluster.snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => {
-            let (why, local) = (cluster_failure(hosted, &error), cluster.local_snapshot().await);
+            let (why, local) = (cluster_failure(handles, &error), cluster.local_snapshot().await);
             let Ok(local) = local else {
                 missing(replies, format!("the registry and the applications: {why}")).await?;
                 return Ok(None);
@@ -356,7 +357,7 @@ async fn registry(
     };
     let mut items: Vec<_> = snapshot.items().collect();
     report_gaps(&snapshot, &items, replies).await?;
-    let omitted = secrets::save(hosted, &mut items, is_encrypted).await;
+    let omitted = secrets::save(handles, &mut items, is_encrypted).await;
     if omitted.is_unencrypted {
         note(
             replies,

@@ -5,7 +5,7 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::read::Snapshot;
 
 use crate::failures::{node_failure, write_failure};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::{CheckDoc, Failure};
 
 /// The mark's key.
@@ -15,11 +15,11 @@ pub const KEY: &str = ".quorate/incomplete";
 pub const CAUSE: &str = "a restore of this store is unfinished. If it was interrupted, run `quorate \
     backup restore` again, or accept the store as it is with `quorate --store NAME delete .quorate/incomplete`";
 
-pub(super) async fn mark(store: &Hosted) -> Result<(), Failure> {
+pub(super) async fn mark(store: &NodeHandles) -> Result<(), Failure> {
     store.node.put(KEY.as_bytes(), b"").await.map(drop).map_err(|it| write_failure(store, it))
 }
 
-pub(super) async fn unmark(store: &Hosted) -> Result<(), Failure> {
+pub(super) async fn unmark(store: &NodeHandles) -> Result<(), Failure> {
     if !is_marked(&store.node).await? {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 use super::marker::Marker;
 use super::schedule::awaits_data;
 use crate::date::{now_ms, utc};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 use crate::protocol::backup::BackupStatusDoc;
 
@@ -12,13 +12,13 @@ const NAME: &str = "backups";
 /// overdue.
 const OVERDUE_GRACE_MS: u64 = 3_600_000;
 
-pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    match Marker::read(&hosted.data) {
+pub(crate) async fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    match Marker::read(&handles.data) {
         Ok(None) => {
-            let status = hosted.backups.as_ref()?.status();
+            let status = handles.backups.as_ref()?.status();
             let check = judge(&status, now_ms())?;
             let has_not_run = status.last_scheduled_ms.is_none() && status.error.is_none();
-            if has_not_run && awaits_data(hosted).await.unwrap_or(false) {
+            if has_not_run && awaits_data(handles).await.unwrap_or(false) {
                 return Some(CheckDoc::pass(NAME, "the schedule starts once this node has data"));
             }
             Some(check)

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::support::{cluster_failure, malformed, refused};
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::names::{self, NAMES};
 use crate::protocol::{CheckDoc, Failure};
 
@@ -36,10 +36,14 @@ pub(super) struct Inheritance {
 
 /// If `old` is a node from a restored backup, transfers its settings to `new` and releases its
 /// alias. Returns whether `old` was such a node.
-pub(crate) async fn take_over(hosted: &Hosted, old: &str, new: &str) -> Result<bool, Failure> {
+pub(crate) async fn take_over(
+    handles: &NodeHandles,
+    old: &str,
+    new: &str,
+) -> Result<bool, Failure> {
     let (Ok(old), Ok(new)) = (old.parse::<Id>(), new.parse::<Id>()) else { return Ok(false) };
     let key = format!("{FORMER}{old}");
-    let item = hosted.node.get(key.as_bytes()).await.map_err(node_failure)?;
+    let item = handles.node.get(key.as_bytes()).await.map_err(node_failure)?;
     let Some(Value::Register(json)) = item.map(|item| item.value) else { return Ok(false) };
     let inheritance: Inheritance = serde_json::from_slice(&json).map_err(|_| malformed(&key))?;
     let elsewhere = || {
@@ -49,30 +53,31 @@ pub(crate) async fn take_over(hosted: &Hosted, old: &str, new: &str) -> Result<b
         )
     };
     if inheritance.card.is_some() || inheritance.pinned {
-        if !hosted.running || !hosted.node.quick_status().await.map_err(node_failure)?.in_cluster {
+        if !handles.running || !handles.node.quick_status().await.map_err(node_failure)?.in_cluster
+        {
             return Err(elsewhere());
         }
-        in_registry(hosted, inheritance.card, old, new).await?;
+        in_registry(handles, inheritance.card, old, new).await?;
     }
     for name in &inheritance.stores {
-        let stores = hosted.stores.as_ref().ok_or_else(elsewhere)?;
+        let stores = handles.stores.as_ref().ok_or_else(elsewhere)?;
         stores.add_member(name, new.0).await.map_err(|error| refused(error.to_string()))?;
     }
     let delete = |key: String| Change::Delete { key: key.into() };
-    let freed = hosted.node.write(vec![delete(key), delete(format!("{NAMES}{old}"))]).await;
+    let freed = handles.node.write(vec![delete(key), delete(format!("{NAMES}{old}"))]).await;
     freed.map(|_| true).map_err(node_failure)
 }
 
 /// Warns of members that asked for the alias of a node from a restored backup when they joined.
 /// They do not get it automatically, because it also grants that node's restricted stores.
-pub(crate) async fn examine(hosted: &Hosted) -> Result<Option<CheckDoc>, Failure> {
-    let names = names::all(&hosted.node).await?;
+pub(crate) async fn examine(handles: &NodeHandles) -> Result<Option<CheckDoc>, Failure> {
+    let names = names::all(&handles.node).await?;
     let mut commands = Vec::new();
     for (new, given) in &names {
         let suffix = format!("-{}", new.get(..4).unwrap_or_default());
         let Some(wanted) = given.strip_suffix(&suffix) else { continue };
         let Some((old, _)) = names.iter().find(|(_, name)| *name == wanted) else { continue };
-        let snapshot = hosted.node.snapshot_at_once().await.map_err(node_failure)?;
+        let snapshot = handles.node.snapshot_at_once().await.map_err(node_failure)?;
         let key = format!("{FORMER}{old}");
         if snapshot.get(key.as_bytes()).await.map_err(node_failure)?.is_some() {
             commands.push(format!("`quorate name {given} {wanted}`"));
@@ -89,9 +94,14 @@ pub(crate) async fn examine(hosted: &Hosted) -> Result<Option<CheckDoc>, Failure
     }))
 }
 
-async fn in_registry(hosted: &Hosted, card: Option<Card>, old: Id, new: Id) -> Result<(), Failure> {
-    let registry = Registry::new(hosted.node.cluster());
-    let failed = |error| cluster_failure(hosted, &error);
+async fn in_registry(
+    handles: &NodeHandles,
+    card: Option<Card>,
+    old: Id,
+    new: Id,
+) -> Result<(), Failure> {
+    let registry = Registry::new(handles.node.cluster());
+    let failed = |error| cluster_failure(handles, &error);
     if let Some(card) = card {
         let node: NodeId = new.0;
         registry.change_card(node, |own| *own = card).await.map_err(failed)?;

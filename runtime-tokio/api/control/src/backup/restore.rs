@@ -14,7 +14,7 @@ use super::{app, audit, half_restored, store};
 use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
-use crate::handles::{Hosted, Replies};
+use crate::handles::{NodeHandles, Replies};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
 use crate::stores::visit_all;
@@ -22,26 +22,26 @@ use crate::stores::visit_all;
 /// Checks that the node can accept a restore. Returns a description of the data that the restore
 /// would overwrite, if any.
 pub(super) async fn check(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     scope: &RestoreScope,
     origin: &Origin,
 ) -> Result<Option<String>, Failure> {
-    let (marker, mut used) = (Marker::read(&hosted.data)?.map(|marker| marker.origin), None);
+    let (marker, mut used) = (Marker::read(&handles.data)?.map(|marker| marker.origin), None);
     let destination = match (scope, &marker) {
         (_, Some(unfinished)) => Destination::Unfinished {
             is_repeated: matches!(scope, RestoreScope::All) && unfinished == origin,
         },
         (RestoreScope::All, None) => {
-            let in_cluster = hosted.node.quick_status().await.map_err(node_failure)?.in_cluster;
-            used = store_with_keys(hosted).await?;
+            let in_cluster = handles.node.quick_status().await.map_err(node_failure)?.in_cluster;
+            used = store_with_keys(handles).await?;
             Destination::Node { in_cluster, has_keys: used.is_some() }
         }
-        (RestoreScope::Store { into, .. }, None) => match store::find(hosted, into) {
+        (RestoreScope::Store { into, .. }, None) => match store::find(handles, into) {
             Some(target) => Destination::Part { has_data: has_user_keys(&target.node).await? },
             None => Destination::Part { has_data: false },
         },
         (RestoreScope::App { name }, None) => {
-            Destination::Part { has_data: app::exists(hosted, &app_name(name)?).await? }
+            Destination::Part { has_data: app::exists(handles, &app_name(name)?).await? }
         }
     };
     let when = utc(marker.as_ref().unwrap_or(origin).created_ms);
@@ -58,7 +58,7 @@ pub(super) async fn check(
             "the restore of the backup from {when} is unfinished: repeat that restore (`quorate \
              backup list` shows its --id), or start with an empty data directory"
         ))),
-        (Err(Refusal::InCluster), _) if hosted.node.cluster().is_external() => Err(refused(
+        (Err(Refusal::InCluster), _) if handles.node.cluster().is_external() => Err(refused(
             "this node's registry is in etcd, whose revisions a restore cannot raise above the old fencing tokens. \
              Restore on a node without the setting `registry`, or choose one part with --store or --app",
         )),
@@ -77,10 +77,10 @@ fn app_name(name: &str) -> Result<Name, Failure> {
 }
 
 /// Returns the name of a store that has users' keys, if there is one.
-async fn store_with_keys(hosted: &Hosted) -> Result<Option<String>, Failure> {
+async fn store_with_keys(handles: &NodeHandles) -> Result<Option<String>, Failure> {
     let has_keys =
-        |store: crate::stores::Store| async move { has_user_keys(&store.hosted.node).await };
-    for (name, has_keys) in visit_all(hosted, has_keys).await? {
+        |store: crate::stores::Store| async move { has_user_keys(&store.handles.node).await };
+    for (name, has_keys) in visit_all(handles, has_keys).await? {
         if has_keys? {
             return Ok(Some(name));
         }
@@ -89,13 +89,13 @@ async fn store_with_keys(hosted: &Hosted) -> Result<Option<String>, Failure> {
 }
 
 pub(super) async fn restore(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     file: &str,
     options: &RestoreOptions,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let staged = backups(hosted)?.held().take(&hosted.data, file)?;
-    let busy = backups(hosted)?.busy().try_lock();
+    let staged = backups(handles)?.held().take(&handles.data, file)?;
+    let busy = backups(handles)?.busy().try_lock();
     let _busy = busy.map_err(|_| {
         refused("a restore or a scheduled backup is running: wait for it to finish")
     })?;
@@ -107,22 +107,22 @@ pub(super) async fn restore(
     super::stage::check_complete(&source.manifest, options)?;
     verify(&source).await?;
     let saved = read_registry(&mut source, options).await?;
-    if let Some(what) = check(hosted, &options.scope, &source.manifest.origin).await?
+    if let Some(what) = check(handles, &options.scope, &source.manifest.origin).await?
         && !options.overwrite
     {
         return Err(refused(format!("{what} Confirm to continue")));
     }
     let mut todo = match &options.scope {
         RestoreScope::All => {
-            audit::restore(hosted, &source).await?;
-            everything::restore(hosted, &source, saved, options).await?
+            audit::restore(handles, &source).await?;
+            everything::restore(handles, &source, saved, options).await?
         }
         RestoreScope::Store { name, into } => {
-            one_store(hosted, &source, (name, into), options.overwrite).await?
+            one_store(handles, &source, (name, into), options.overwrite).await?
         }
         RestoreScope::App { name } => {
             let name = app_name(name)?;
-            boxed(|| app::restore(hosted, &source, &name, options)).await?
+            boxed(|| app::restore(handles, &source, &name, options)).await?
         }
     };
     todo.extend(source.manifest.parts.iter().filter_map(|part| conflicts(part, &options.scope)));
@@ -200,7 +200,7 @@ async fn verify(source: &Source<'_>) -> Result<(), Failure> {
 }
 
 async fn one_store(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     source: &Source<'_>,
     (name, into): (&str, &str),
     has_consent: bool,
@@ -208,13 +208,13 @@ async fn one_store(
     let Contents::Store { only_for, .. } = &store::part(source, name)?.contents else {
         unreachable!("`store::part` returns only store parts")
     };
-    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    let members = handles.node.quick_status().await.map_err(node_failure)?.members;
     let only_for = only_for.as_ref().map(|ids| {
         let members = members.iter().map(|member| member.node);
         members.filter(|node: &NodeId| ids.contains(&node.to_string())).collect()
     });
-    let is_new = store::find(hosted, into).is_none();
-    let target = store::open(hosted, into, only_for).await?;
+    let is_new = store::find(handles, into).is_none();
+    let target = store::open(handles, into, only_for).await?;
     let destination = Destination::Part { has_data: has_user_keys(&target.node).await? };
     let written = |_| refused(format!("store `{into}` is no longer empty: run the restore again"));
     let method = destination.admit(has_consent).map_err(written)?;

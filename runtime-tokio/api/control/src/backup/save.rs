@@ -66,7 +66,7 @@ impl Saver {
     }
 
     /// Processes the next reply to
-    /// [`BackupAsk::Export`](crate::protocol::backup::BackupAsk::Export).
+    /// [`BackupRequest::Export`](crate::protocol::backup::BackupRequest::Export).
     pub async fn take(&mut self, reply: Reply) -> Result<(), Failure> {
         let message = match reply {
             Reply::Piece { piece, .. } => Message::Piece(piece),

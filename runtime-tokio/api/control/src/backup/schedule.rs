@@ -17,7 +17,7 @@ use crate::backup_state::Schedule;
 use crate::cluster::incomplete;
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::backup::CreatedDoc;
 use crate::protocol::{Code, Failure};
 
@@ -31,25 +31,25 @@ const PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for asking the leader whether the registry is whole.
 const STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(hosted: &Hosted) {
-    let Ok(backups) = backups(hosted) else { return };
+pub(super) async fn run(handles: &NodeHandles) {
+    let Ok(backups) = backups(handles) else { return };
     let Some(schedule) = backups.schedule() else { return };
     let (mut retry, mut not_before) = (FIRST_RETRY, Instant::now());
     let mut check_at = Instant::now();
     loop {
         sleep(TICK).await;
         if check_at <= Instant::now() {
-            note_presence(hosted, schedule).await;
+            note_presence(handles, schedule).await;
             check_at = Instant::now() + PRESENCE_INTERVAL;
         }
         // Use the absolute difference, so that a clock that was once ahead does not suspend the
         // schedule.
         let age = backups.status().last_scheduled_ms.map(|last| now_ms().abs_diff(last));
         let is_due = age.is_none_or(|age| Duration::from_millis(age) >= schedule.every);
-        if !is_due || Instant::now() < not_before || awaits_data(hosted).await.unwrap_or(false) {
+        if !is_due || Instant::now() < not_before || awaits_data(handles).await.unwrap_or(false) {
             continue;
         }
-        if run_now(hosted).await.is_ok_and(|created| created.backup.complete) {
+        if run_now(handles).await.is_ok_and(|created| created.backup.complete) {
             retry = FIRST_RETRY;
         } else {
             not_before = Instant::now() + retry.min(schedule.every);
@@ -60,10 +60,10 @@ pub(super) async fn run(hosted: &Hosted) {
 
 /// Shows in the status that the folder has lost its backups, without waiting for the next run.
 /// It does not take the backup lock, because a restore is refused while that is held.
-async fn note_presence(hosted: &Hosted, schedule: &Schedule) {
+async fn note_presence(handles: &NodeHandles, schedule: &Schedule) {
     const PREFIX: &str = "the backups are missing";
-    let Ok(backups) = backups(hosted) else { return };
-    let error = check_mounted(hosted, schedule).await.err().map(|why| format!("{PREFIX}: {why}"));
+    let Ok(backups) = backups(handles) else { return };
+    let error = check_mounted(handles, schedule).await.err().map(|why| format!("{PREFIX}: {why}"));
     let shown = backups.status().error;
     // The error of a run stays until the next one.
     if shown != error && shown.is_none_or(|it| it.starts_with(PREFIX)) {
@@ -73,34 +73,34 @@ async fn note_presence(hosted: &Hosted, schedule: &Schedule) {
 
 /// Returns whether the node is still empty, or its first data is still arriving. A rebuilt machine has
 /// the backup schedule of the lost one, and must not back up its empty state.
-pub(super) async fn awaits_data(hosted: &Hosted) -> Result<bool, Failure> {
-    if Marker::read(&hosted.data)?.is_some() {
+pub(super) async fn awaits_data(handles: &NodeHandles) -> Result<bool, Failure> {
+    if Marker::read(&handles.data)?.is_some() {
         return Ok(true);
     }
-    let in_cluster = hosted.node.quick_status().await.map_err(node_failure)?.in_cluster;
+    let in_cluster = handles.node.quick_status().await.map_err(node_failure)?.in_cluster;
     // Once it has begun, the schedule keeps saving the other parts, in backups that are marked.
-    if backups(hosted)?.status().last_scheduled_ms.is_none() {
-        let cluster = hosted.node.cluster().with_timeout(STATE_TIMEOUT);
+    if backups(handles)?.status().last_scheduled_ms.is_none() {
+        let cluster = handles.node.cluster().with_timeout(STATE_TIMEOUT);
         // Without a quorum, the export decides from this node's copy.
         let is_loading = in_cluster && matches!(incomplete::latest(&cluster).await, Ok(Some(_)));
-        if is_loading || half_restored::is_marked(&hosted.node).await? {
+        if is_loading || half_restored::is_marked(&handles.node).await? {
             return Ok(true);
         }
     }
-    let has_stores = hosted.stores.as_ref().is_some_and(|stores| !stores.kept().is_empty());
-    Ok(!in_cluster && !has_stores && !has_user_keys(&hosted.node).await?)
+    let has_stores = handles.stores.as_ref().is_some_and(|stores| !stores.kept().is_empty());
+    Ok(!in_cluster && !has_stores && !has_user_keys(&handles.node).await?)
 }
 
 /// Creates a backup with the schedule's settings, and records the result.
-pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
-    let backups = backups(hosted)?;
+pub(super) async fn run_now(handles: &NodeHandles) -> Result<CreatedDoc, Failure> {
+    let backups = backups(handles)?;
     let Some(schedule) = backups.schedule() else {
         let message =
             "this node has no `backup` setting: specify a file, a folder or s3://BUCKET/PREFIX";
         return Err(Failure::new(Code::Usage, message));
     };
     let _busy = backups.busy().lock().await;
-    let created = create(hosted, schedule).await;
+    let created = create(handles, schedule).await;
     let error = match &created {
         Ok(created) => defect(created),
         Err(failure) => Some(format!("the backup failed: {failure}")),
@@ -122,23 +122,23 @@ pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
     created
 }
 
-async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Failure> {
-    check_mounted(hosted, schedule).await?;
-    check_not_replicated(hosted, &schedule.location).await?;
+async fn create(handles: &NodeHandles, schedule: &Schedule) -> Result<CreatedDoc, Failure> {
+    check_mounted(handles, schedule).await?;
+    check_not_replicated(handles, &schedule.location).await?;
     let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     let is_encrypted = schedule.passphrase.is_some();
-    saver.take_all(|replies| async move { export(hosted, is_encrypted, &replies).await }).await?;
+    saver.take_all(|replies| async move { export(handles, is_encrypted, &replies).await }).await?;
     saver.finish(true, Some(schedule.retention)).await
 }
 
 /// Refuses a folder whose earlier backups are gone, because its disk is probably not mounted.
 async fn check_mounted(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     Schedule { location, .. }: &Schedule,
 ) -> Result<(), Failure> {
     if !matches!(location, Location::Folder(_))
-        || backups(hosted)?.status().last_scheduled_ms.is_none()
+        || backups(handles)?.status().last_scheduled_ms.is_none()
     {
         return Ok(());
     }
@@ -154,12 +154,12 @@ async fn check_mounted(
 }
 
 /// Refuses a location in an application's directories, where each backup would contain the earlier ones.
-async fn check_not_replicated(hosted: &Hosted, location: &Location) -> Result<(), Failure> {
+async fn check_not_replicated(handles: &NodeHandles, location: &Location) -> Result<(), Failure> {
     let (Location::File(path) | Location::Folder(path)) = location else { return Ok(()) };
     // Without a registry, the backup has no application either.
-    let Ok(view) = Registry::new(hosted.node.cluster()).heard().await else { return Ok(()) };
+    let Ok(view) = Registry::new(handles.node.cluster()).heard().await else { return Ok(()) };
     let mut apps = view.apps().filter(|(name, _)| {
-        hosted.apps.as_ref().is_some_and(|apps| !apps.databases(name).is_empty())
+        handles.apps.as_ref().is_some_and(|apps| !apps.databases(name).is_empty())
     });
     let path = path.to_string_lossy();
     let Some((name, _)) = apps.find(|(_, app)| replicates(&app.definition, &path)) else {

@@ -16,7 +16,7 @@ use quorate_secrets::{Sealed, Value};
 
 use super::support::refused;
 use crate::artifacts::{artifact_failure, open_key};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::Failure;
 
 /// The prefix of a value's key in a backup. Earlier versions drop it with the other records of nodes, so
@@ -35,7 +35,11 @@ pub(super) struct Omitted {
 }
 
 /// Replaces the registry's records of secrets with what the backup has of them.
-pub(super) async fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: bool) -> Omitted {
+pub(super) async fn save(
+    handles: &NodeHandles,
+    items: &mut Vec<Item>,
+    is_encrypted: bool,
+) -> Omitted {
     let mut omitted = Omitted::default();
     let records: Vec<Item> =
         items.extract_if(.., |item| item.key.starts_with(PREFIX.as_bytes())).collect();
@@ -44,7 +48,7 @@ pub(super) async fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: b
         known.take(&item.key, Some(&item.value));
         let Some((name, sealed)) = known.all().next() else { continue };
         if let Some(copy) = EncryptedCopy::of_secret(name) {
-            match open_key(hosted, name, sealed).await {
+            match open_key(handles, name, sealed).await {
                 Some(value) => items.push(saved(name, &value, item)),
                 None => _ = omitted.artifacts.insert(copy.artifact.app),
             }
@@ -52,7 +56,7 @@ pub(super) async fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: b
         }
 
         omitted.is_unencrypted |= !is_encrypted;
-        match is_encrypted.then(|| sealed.open(name, &hosted.node.identity())) {
+        match is_encrypted.then(|| sealed.open(name, &handles.node.identity())) {
             Some(Some(value)) => items.push(saved(name, &value, item)),
             Some(None) if name.parse::<SecretName>().is_ok() => {
                 omitted.unreadable.push(name.to_owned());
@@ -72,26 +76,26 @@ fn saved(name: &str, value: &Value, item: Item) -> Item {
 /// Returns a snapshot's record of the key of an application's artifact, with the revisions of `item`. The
 /// store, and so the artifact, may outlive the registry.
 pub(super) async fn save_artifact_key(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     definition: &Definition,
     item: &Item,
 ) -> Result<Option<Item>, Failure> {
     let Some(artifact) = Artifact::of(definition) else { return Ok(None) };
-    let found = ArtifactStore::new(&hosted.node).find(&artifact, Read::Local).await;
-    let found = found.map_err(|error| artifact_failure(hosted, error))?;
+    let found = ArtifactStore::new(&handles.node).find(&artifact, Read::Local).await;
+    let found = found.map_err(|error| artifact_failure(handles, error))?;
     let Some((name, sealed)) = found.and_then(|it| it.key) else { return Ok(None) };
-    let value = open_key(hosted, &name, &sealed).await;
+    let value = open_key(handles, &name, &sealed).await;
     Ok(value.map(|value| saved(&name, &value, item.clone())))
 }
 
 /// Returns whether the cluster has `artifact`. If only its key is lost, that is taken from the backup's `secrets`.
 pub(super) async fn recover_artifact(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     artifact: &Artifact,
     secrets: &[Item],
 ) -> Result<bool, Failure> {
-    let store = ArtifactStore::new(&hosted.node);
-    let failed = |error| artifact_failure(hosted, error);
+    let store = ArtifactStore::new(&handles.node);
+    let failed = |error| artifact_failure(handles, error);
     if store.find(artifact, Read::Linearizable).await.map_err(failed)?.is_some() {
         return Ok(true);
     }
@@ -107,13 +111,13 @@ pub(super) async fn recover_artifact(
 }
 
 /// Encrypts a saved value for this node, which shares it with the others as they join.
-pub(super) fn restore(hosted: &Hosted, item: Item) -> Result<Item, Failure> {
+pub(super) fn restore(handles: &NodeHandles, item: Item) -> Result<Item, Failure> {
     let name = String::from_utf8_lossy(&item.key[SAVED.len()..]).into_owned();
     let sealed = Sealed::new(
         &name,
         &item.value.to_vec().into(),
         secret(),
-        &hosted.node.identity(),
+        &handles.node.identity(),
         wall().0,
     );
     let sealed = sealed.ok_or_else(|| {

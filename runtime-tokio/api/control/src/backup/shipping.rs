@@ -28,7 +28,7 @@ use tracing::warn;
 use super::save::defect;
 use super::snapshots::{self, Destination, failure};
 use crate::date::now_ms;
-use crate::handles::{Hosted, blocking};
+use crate::handles::{NodeHandles, blocking};
 use crate::protocol::backup::CreatedDoc;
 use crate::protocol::{Code, Failure};
 
@@ -40,9 +40,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const HUNG_AFTER: Duration = Duration::from_secs(15);
 
 /// Ships the applications that are ready on this node.
-pub(super) async fn run(hosted: &Arc<Hosted>) {
-    let (Some(apps), mut tasks) = (&hosted.apps, BTreeMap::new()) else { return };
-    let (registry, mut finishing) = (Registry::new(hosted.node.cluster()), JoinSet::new());
+pub(super) async fn run(handles: &Arc<NodeHandles>) {
+    let (Some(apps), mut tasks) = (&handles.apps, BTreeMap::new()) else { return };
+    let (registry, mut finishing) = (Registry::new(handles.node.cluster()), JoinSet::new());
     loop {
         sleep(TICK).await;
         let mut earlier = std::mem::take(&mut tasks);
@@ -63,7 +63,7 @@ pub(super) async fn run(hosted: &Arc<Hosted>) {
             let task = earlier.remove(&name).filter(|(known, _)| *known == definition);
             let task = task.unwrap_or_else(|| {
                 let shipper = Shipper {
-                    hosted: Arc::clone(hosted),
+                    handles: Arc::clone(handles),
                     name: name.clone(),
                     settings,
                     started: Instant::now(),
@@ -76,21 +76,21 @@ pub(super) async fn run(hosted: &Arc<Hosted>) {
         }
         while finishing.try_join_next().is_some() {}
         for name in earlier.into_keys() {
-            finishing.spawn(task::boxed(finish(Arc::clone(hosted), name)));
+            finishing.spawn(task::boxed(finish(Arc::clone(handles), name)));
         }
     }
 }
 
 /// Takes a last snapshot once an application has stopped, since no other primary will.
-async fn finish(hosted: Arc<Hosted>, name: Name) {
-    let registry = Registry::new(hosted.node.cluster());
-    let is_open = || hosted.apps.as_ref().is_some_and(|apps| !apps.databases(&name).is_empty());
+async fn finish(handles: Arc<NodeHandles>, name: Name) {
+    let registry = Registry::new(handles.node.cluster());
+    let is_open = || handles.apps.as_ref().is_some_and(|apps| !apps.databases(&name).is_empty());
     while let Ok(Some(app)) = registry.heard_app(&name).await
         && app.stopped
         && app.definition.snapshots.is_some()
     {
         if !is_open() {
-            if let Err(error) = snapshots::create(&hosted, &name, true).await {
+            if let Err(error) = snapshots::create(&handles, &name, true).await {
                 warn!(app = %name, %error, "the snapshot of the stopped application has failed");
             }
             return;
@@ -100,7 +100,7 @@ async fn finish(hosted: Arc<Hosted>, name: Name) {
 }
 
 struct Shipper {
-    hosted: Arc<Hosted>,
+    handles: Arc<NodeHandles>,
     name: Name,
     settings: Snapshots,
     started: Instant,
@@ -180,7 +180,7 @@ impl Primary for Shipper {
     }
 
     fn last_scrub_ms(&self) -> Option<u64> {
-        self.hosted.scrubber.as_ref()?.state().status.last?.finished_ms
+        self.handles.scrubber.as_ref()?.state().status.last?.finished_ms
     }
 
     fn warn(&self, warning: Warning<'_>) {
@@ -194,7 +194,7 @@ impl Primary for Shipper {
     }
 
     fn replicas(&self) -> Vec<Database> {
-        self.hosted.apps.as_ref().map_or_default(|apps| apps.databases(&self.name))
+        self.handles.apps.as_ref().map_or_default(|apps| apps.databases(&self.name))
     }
 
     async fn positions(&self, replicas: &Vec<Database>) -> Option<Positions> {
@@ -218,7 +218,7 @@ impl Primary for Shipper {
 
     async fn store_snapshot(&self) -> Result<Snapshot<Shipper>, Failure> {
         let (destination, created, baselines) =
-            snapshots::store(&self.hosted, &self.name, true).await?;
+            snapshots::store(&self.handles, &self.name, true).await?;
         Ok(Snapshot {
             created_ms: created.backup.created_ms,
             bytes: created.backup.bytes,

@@ -23,7 +23,7 @@ use super::{increments, mounted, secrets};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::handles::{Hosted, Replies, blocking};
+use crate::handles::{NodeHandles, Replies, blocking};
 use crate::protocol::backup::{BackupAnswer, CreatedDoc};
 use crate::protocol::{Code, Failure};
 
@@ -147,34 +147,34 @@ pub(super) fn failure(error: quorate_backup::Error) -> Failure {
     }
 }
 
-async fn view(hosted: &Hosted) -> Result<View, Failure> {
-    Registry::new(hosted.node.cluster())
+async fn view(handles: &NodeHandles) -> Result<View, Failure> {
+    Registry::new(handles.node.cluster())
         .view()
         .await
-        .map_err(|error| cluster_failure(hosted, &error))
+        .map_err(|error| cluster_failure(handles, &error))
 }
 
 pub(super) async fn create(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     name: &Name,
     scheduled: bool,
 ) -> Result<CreatedDoc, Failure> {
-    let (destination, mut created, _) = store(hosted, name, scheduled).await?;
+    let (destination, mut created, _) = store(handles, name, scheduled).await?;
     destination.prune(&mut created).await;
     Ok(created)
 }
 
 /// Takes a snapshot without pruning. It has checksums if all of its databases came from this node.
 pub(super) async fn store(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     name: &Name,
     scheduled: bool,
 ) -> Result<(Destination, CreatedDoc, Option<Checksums>), Failure> {
-    let (view, mut checksums) = (&view(hosted).await?, None);
+    let (view, mut checksums) = (&view(handles).await?, None);
     let destination = Destination::of(view, name).await?;
     let in_folder = |work: fn(&Path, &Name, &Path) -> Result<(), Failure>| {
         let folder = Some(PathBuf::from(&destination.settings.to)).filter(|it| it.is_absolute());
-        let data = hosted.data.clone();
+        let data = handles.data.clone();
         let name = name.clone();
         off_runtime(move || folder.map_or(Ok(()), |folder| work(&data, &name, &folder)))
     };
@@ -188,7 +188,7 @@ pub(super) async fn store(
         in_folder(mounted::check).await?;
     }
     let export = |replies| async move {
-        *found = contents(hosted, view, name, &replies).await?;
+        *found = contents(handles, view, name, &replies).await?;
         Ok(())
     };
     saver.take_all(export).await?;
@@ -199,24 +199,28 @@ pub(super) async fn store(
 
 /// Streams a backup whose registry has only this application.
 async fn contents(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     view: &View,
     name: &Name,
     replies: &Replies,
 ) -> Result<Option<Checksums>, Failure> {
-    let (cluster, failed) = (hosted.node.cluster(), |error| cluster_failure(hosted, &error));
+    let (cluster, failed) = (handles.node.cluster(), |error| cluster_failure(handles, &error));
     if is_marked(&cluster, name, Read::Linearizable).await.map_err(failed)? {
         return Err(refused(restoring::explanation(name.as_str())));
     }
-    let founding = hosted.node.quick_status().await.map_err(node_failure)?.founding;
+    let founding = handles.node.quick_status().await.map_err(node_failure)?.founding;
     let mesh = founding.map_or_default(|it| it.store().to_string());
-    let origin =
-        Origin { mesh, node: hosted.node.id().to_string(), created_ms: now_ms(), scheduled: false };
+    let origin = Origin {
+        mesh,
+        node: handles.node.id().to_string(),
+        created_ms: now_ms(),
+        scheduled: false,
+    };
     reply(replies, BackupAnswer::Exporting(origin)).await?;
     let (revision, item) =
         cluster.get(Key::App(name.clone()).text(), Read::Linearizable).await.map_err(failed)?;
     let (item, app) = item.zip(view.app(name)).ok_or_else(|| missing(name))?;
-    let artifact_key = secrets::save_artifact_key(hosted, &app.definition, &item).await?;
+    let artifact_key = secrets::save_artifact_key(handles, &app.definition, &item).await?;
     let mut out = Vec::new();
     add_item(&mut out, item);
     if let Some(key) = artifact_key {
@@ -227,19 +231,19 @@ async fn contents(
         .await?;
     let mut checksums = Vec::new();
     for database in app.definition.copy_order().collect::<Vec<_>>() {
-        let pages = current(hosted, view, (name, database), replies).await?;
+        let pages = current(handles, view, (name, database), replies).await?;
         checksums.push(pages.map(|pages| (database.clone(), pages)));
     }
     Ok(checksums.into_iter().collect())
 }
 
 async fn current(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
 ) -> Result<Option<Baseline>, Failure> {
-    match from_any_replica(hosted, view, (app, name), replies).await? {
+    match from_any_replica(handles, view, (app, name), replies).await? {
         Copied::Delivered(baseline) => Ok(baseline),
         Copied::Undelivered(why) => Err(Failure::new(
             Code::Failed,
@@ -248,8 +252,12 @@ async fn current(
     }
 }
 
-pub(super) async fn list(hosted: &Hosted, name: &Name, replies: &Replies) -> Result<(), Failure> {
-    let destination = Destination::of(&view(hosted).await?, name).await?;
+pub(super) async fn list(
+    handles: &NodeHandles,
+    name: &Name,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    let destination = Destination::of(&view(handles).await?, name).await?;
     let (location, repository) = (destination.location.to_string(), destination.open().await?);
     let listing = repository.list().await.map_err(failure)?;
     let snapshots = increments::describe(&repository, &listing).await?;
@@ -257,12 +265,12 @@ pub(super) async fn list(hosted: &Hosted, name: &Name, replies: &Replies) -> Res
 }
 
 pub(super) async fn export(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     (app, wanted): (&Name, Option<Name>),
     id: Option<String>,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let view = view(hosted).await?;
+    let view = view(handles).await?;
     let definition = &view.app(app).ok_or_else(|| missing(app))?.definition;
     let is_wanted =
         |it: &&Name| wanted.as_ref().map_or(!definition.is_archive(it), |wanted| wanted == *it);
@@ -277,7 +285,7 @@ pub(super) async fn export(
         });
     };
     let Some(id) = id else {
-        return current(hosted, &view, (app, database), replies).await.map(drop);
+        return current(handles, &view, (app, database), replies).await.map(drop);
     };
     let repository = Destination::of(&view, app).await?.open().await?;
     let manifest = repository

@@ -15,7 +15,7 @@ use super::scratch::give_to_node;
 use super::support::{at, backups, failure, refused};
 use crate::backup_state::{Held, TEMPORARY};
 use crate::date::{now_ms, utc};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::backup::{RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
 
@@ -118,8 +118,8 @@ pub fn create_file(data: &Path) -> Result<NamedTempFile, Failure> {
 }
 
 /// Unlinks a staging file of this process's node, which finds it until the result is dropped.
-pub fn hold(hosted: &Hosted, file: &NamedTempFile) -> Result<Held, Failure> {
-    backups(hosted)?.held().hold(&hosted.data, &name_of(file))
+pub fn hold(handles: &NodeHandles, file: &NamedTempFile) -> Result<Held, Failure> {
+    backups(handles)?.held().hold(&handles.data, &name_of(file))
 }
 
 /// Returns the file name by which the node finds a staging file.

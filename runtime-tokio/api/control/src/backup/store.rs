@@ -21,7 +21,7 @@ use super::half_restored;
 use super::records::RowReader;
 use super::support::{Source, failure, refused};
 use crate::failures::{node_failure, write_failure};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::import::write_rows;
 use crate::protocol::{Code, Failure};
 use crate::token::{TOKENS, is_reserved};
@@ -43,25 +43,25 @@ pub(super) fn part<'a>(source: &'a Source<'_>, name: &str) -> Result<&'a Part, F
 }
 
 /// Returns this node's store `name`, if it exists.
-pub(super) fn find(hosted: &Hosted, name: &str) -> Option<Hosted> {
+pub(super) fn find(handles: &NodeHandles, name: &str) -> Option<NodeHandles> {
     if name == quorate_runtime_tokio::node::stores::FIRST {
-        return Some(hosted.clone());
+        return Some(handles.clone());
     }
-    let opened = hosted.stores.as_ref()?.opened().borrow().get(name).cloned()?;
-    Some(Hosted::further(opened.node, opened.data, Some(hosted.node.clone())))
+    let opened = handles.stores.as_ref()?.opened().borrow().get(name).cloned()?;
+    Some(NodeHandles::further(opened.node, opened.data, Some(handles.node.clone())))
 }
 
 /// Returns this node's store `name` once it accepts writes, creating it if necessary.
 pub(super) async fn open(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     name: &str,
     only_for: Option<BTreeSet<NodeId>>,
-) -> Result<Hosted, Failure> {
-    if let (None, Some(stores)) = (find(hosted, name), &hosted.stores) {
+) -> Result<NodeHandles, Failure> {
+    if let (None, Some(stores)) = (find(handles, name), &handles.stores) {
         stores.create(name, only_for).await.map_err(|error| refused(error.to_string()))?;
     }
     let store =
-        find(hosted, name).ok_or_else(|| refused(format!("store `{name}` cannot be opened")))?;
+        find(handles, name).ok_or_else(|| refused(format!("store `{name}` cannot be opened")))?;
     let unwritable =
         |_| refused(format!("store `{name}` does not accept writes: see `quorate doctor`"));
     timeout(WRITABLE_TIMEOUT, store.node.writable())
@@ -73,7 +73,11 @@ pub(super) async fn open(
 
 /// Prepares `target` for the backup's store `name`: encrypts it if the original was encrypted, and
 /// marks it as half restored. In the other order, a later member might read the mark but not its deletion.
-pub(super) async fn begin(source: &Source<'_>, name: &str, target: &Hosted) -> Result<(), Failure> {
+pub(super) async fn begin(
+    source: &Source<'_>,
+    name: &str,
+    target: &NodeHandles,
+) -> Result<(), Failure> {
     // A full restore marks the main store even if an incomplete backup does not contain it.
     let contents = part(source, name).map(|part| &part.contents);
     if let Ok(&Contents::Store { newcomers_read_all: Some(all), .. }) = contents {
@@ -91,7 +95,7 @@ pub(super) async fn begin(source: &Source<'_>, name: &str, target: &Hosted) -> R
 pub(super) async fn fill(
     source: &Source<'_>,
     name: &str,
-    target: &Hosted,
+    target: &NodeHandles,
     tokens: bool,
 ) -> Result<(), Failure> {
     let mut filler = Filler::new(source, name, target);
@@ -120,7 +124,7 @@ pub(super) async fn fill(
 pub(super) async fn replace(
     source: &Source<'_>,
     name: &str,
-    target: &Hosted,
+    target: &NodeHandles,
 ) -> Result<(), Failure> {
     let mut filler = Filler::new(source, name, target);
     delete_others(source, name, target).await?;
@@ -128,7 +132,11 @@ pub(super) async fn replace(
 }
 
 /// Deletes the keys that writing the backup's rows would not correct.
-async fn delete_others(source: &Source<'_>, name: &str, target: &Hosted) -> Result<(), Failure> {
+async fn delete_others(
+    source: &Source<'_>,
+    name: &str,
+    target: &NodeHandles,
+) -> Result<(), Failure> {
     let mut reader = RowReader::new(&source.repository, part(source, name)?);
     let mut wanted = Vec::new().into_iter().peekable();
     let mut pages = target.node.snapshot().await.map_err(node_failure)?.pages(Keys::default());
@@ -172,7 +180,7 @@ async fn delete_others(source: &Source<'_>, name: &str, target: &Hosted) -> Resu
 }
 
 /// Writes changes, each paired with its size in bytes, in as few entries as possible.
-async fn write_batches(target: &Hosted, changes: Vec<(Change, usize)>) -> Result<(), Failure> {
+async fn write_batches(target: &NodeHandles, changes: Vec<(Change, usize)>) -> Result<(), Failure> {
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     for (change, bytes) in changes {
         if !batch.is_empty() && (batch.len() == BATCH.0 || batch_bytes + bytes > BATCH.1) {
@@ -195,7 +203,7 @@ fn is_artifact(key: &[u8]) -> bool {
 struct Filler<'a> {
     source: &'a Source<'a>,
     name: &'a str,
-    target: &'a Hosted,
+    target: &'a NodeHandles,
     /// The backup's blobs of this store, by hash.
     blobs: BTreeMap<&'a str, &'a Part>,
     /// The new reference to each uploaded blob. It differs from the old one in an encrypted store.
@@ -203,7 +211,7 @@ struct Filler<'a> {
 }
 
 impl<'a> Filler<'a> {
-    fn new(source: &'a Source<'a>, name: &'a str, target: &'a Hosted) -> Filler<'a> {
+    fn new(source: &'a Source<'a>, name: &'a str, target: &'a NodeHandles) -> Filler<'a> {
         let mut blobs = BTreeMap::new();
         for part in &source.manifest.parts {
             if let Contents::Blob { store, hash } = &part.contents

@@ -12,7 +12,7 @@ use quorate_runtime_tokio::node::read::Keys;
 use crate::backup_state::Backups;
 use crate::failures::node_failure;
 pub(super) use crate::handles::blocking;
-use crate::handles::{Hosted, Replies, send};
+use crate::handles::{NodeHandles, Replies, send};
 use crate::protocol::backup::BackupAnswer;
 use crate::protocol::{Code, Failure, Reply};
 use crate::refusals;
@@ -45,14 +45,14 @@ pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
     move |error| Failure::new(Code::Storage, format!("{}: {error}", path.display()))
 }
 
-pub(super) fn cluster_failure(hosted: &Hosted, error: &ClusterError) -> Failure {
-    refusals::failure(hosted.node.id(), "the registry", None, error)
+pub(super) fn cluster_failure(handles: &NodeHandles, error: &ClusterError) -> Failure {
+    refusals::failure(handles.node.id(), "the registry", None, error)
 }
 
-pub(super) fn backups(hosted: &Hosted) -> Result<&Backups, Failure> {
+pub(super) fn backups(handles: &NodeHandles) -> Result<&Backups, Failure> {
     let message =
         "backups cover the whole node and require it to be running: start it with `quorate up`";
-    hosted.backups.as_ref().ok_or_else(|| Failure::new(Code::Unreachable, message))
+    handles.backups.as_ref().ok_or_else(|| Failure::new(Code::Unreachable, message))
 }
 
 pub(super) async fn reply(replies: &Replies, answer: BackupAnswer) -> Result<(), Failure> {

@@ -7,25 +7,25 @@ use quorate_core::registry::Level;
 use quorate_platform::limits::memory_bytes;
 use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 use crate::protocol::ranges::EtcdDoc;
 
 /// The share of the quota from which `doctor` warns, in percent.
 const WARN_PERCENT: u64 = 80;
 
-pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
-    let cluster = hosted.node.cluster();
+pub(crate) async fn examine(handles: &NodeHandles) -> Vec<CheckDoc> {
+    let cluster = handles.node.cluster();
     let (Ok(status), Ok(levels)) = (cluster.status().await, cluster.levels().await) else {
         return Vec::new();
     };
-    let setting = match hosted.etcd.flag_sets_quota.load(Ordering::Relaxed) {
+    let setting = match handles.etcd.flag_sets_quota.load(Ordering::Relaxed) {
         true => "--quota-backend-bytes on every member",
         false => "`quorate reg limits --quota SIZE`",
     };
     let usage = cluster.usage().await.ok().flatten();
     let quota = usage.map(|usage| check_quota(status.bytes, usage, setting));
-    let etcd = hosted.etcd.report().map(|etcd| check_etcd(&etcd, &status, levels.cluster));
+    let etcd = handles.etcd.report().map(|etcd| check_etcd(&etcd, &status, levels.cluster));
     quota.into_iter().chain(etcd).collect()
 }
 

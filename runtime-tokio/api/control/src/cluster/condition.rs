@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use quorate_app_host::registry::Registry;
 use quorate_core::hooks::PARTING_PERCENT;
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::node::cluster::{Condition, Repair, Role, Seat};
+use quorate_runtime_tokio::node::cluster::{Condition, MemberRole, Repair, Role};
 use quorate_units::format_millis_exact;
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::peer_reports::ask_leader;
 use crate::protocol::CheckDoc;
 use crate::protocol::cluster::{ClusterDoc, TimingDoc};
@@ -39,8 +39,8 @@ pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
 }
 
 /// Marks the members that only the leader knows to be stranded.
-pub(super) async fn add_leaders_view(doc: &mut ClusterDoc, hosted: &Hosted) {
-    let mut stranded = ask_leader(hosted).await.unwrap_or_default();
+pub(super) async fn add_leaders_view(doc: &mut ClusterDoc, handles: &NodeHandles) {
+    let mut stranded = ask_leader(handles).await.unwrap_or_default();
     if doc.health == "whole" && !stranded.is_empty() {
         "degraded".clone_into(&mut doc.health);
     }
@@ -50,21 +50,24 @@ pub(super) async fn add_leaders_view(doc: &mut ClusterDoc, hosted: &Hosted) {
 }
 
 /// Checks that every member can vote, and that the applications' leases outlast an election.
-pub(crate) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -> Vec<CheckDoc> {
-    let Ok(condition) = hosted.node.cluster().condition().await else { return Vec::new() };
-    let replay = awaits_replay(hosted).await.then(|| CheckDoc::warn("replay", NOT_REPLAYED));
+pub(crate) async fn examine(
+    handles: &NodeHandles,
+    names: &BTreeMap<String, String>,
+) -> Vec<CheckDoc> {
+    let Ok(condition) = handles.node.cluster().condition().await else { return Vec::new() };
+    let replay = awaits_replay(handles).await.then(|| CheckDoc::warn("replay", NOT_REPLAYED));
     repairs(&condition, names)
         .into_iter()
         .chain(replay)
-        .chain([timing(hosted, &condition, names).await])
+        .chain([timing(handles, &condition, names).await])
         .collect()
 }
 
-async fn awaits_replay(hosted: &Hosted) -> bool {
-    if hosted.node.cluster().halted().await.is_ok_and(|halt| halt.is_some()) {
+async fn awaits_replay(handles: &NodeHandles) -> bool {
+    if handles.node.cluster().halted().await.is_ok_and(|halt| halt.is_some()) {
         return false;
     }
-    let status = hosted.node.cluster().volatile_status().await;
+    let status = handles.node.cluster().volatile_status().await;
     status.is_ok_and(|it| it.awaits_replay() && it.leader.is_none() && it.role != Role::Witness)
 }
 
@@ -91,23 +94,26 @@ pub(crate) fn repairs(condition: &Condition, names: &BTreeMap<String, String>) -
 }
 
 /// Returns the voter to which this node has the longest round trip, if that explains the cluster's.
-pub(crate) async fn farthest_voter(hosted: &Hosted, round_trip_us: Option<u64>) -> Option<NodeId> {
+pub(crate) async fn farthest_voter(
+    handles: &NodeHandles,
+    round_trip_us: Option<u64>,
+) -> Option<NodeId> {
     let round_trip_us = round_trip_us.filter(|it| *it >= FAR_US)?;
-    let mut voters = hosted.node.cluster().status().await.ok()?.members;
-    voters.retain(|it| it.seat != Seat::Learner);
-    let (mut peers, _) = hosted.node.peers().await.ok()?;
+    let mut voters = handles.node.cluster().status().await.ok()?.members;
+    voters.retain(|it| it.seat != MemberRole::Learner);
+    let (mut peers, _) = handles.node.peers().await.ok()?;
     peers.retain(|peer| voters.iter().any(|it| it.node == peer.node));
     let farthest = peers.iter().max_by_key(|it| it.rtt_us)?;
     (farthest.rtt_us? >= round_trip_us / 4).then_some(farthest.node)
 }
 
 async fn timing(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     condition: &Condition,
     names: &BTreeMap<String, String>,
 ) -> CheckDoc {
     let Condition { election_timeout_us, heartbeat_us, round_trip_us, .. } = *condition;
-    let link = farthest_voter(hosted, round_trip_us).await.map_or_else(String::new, |node| {
+    let link = farthest_voter(handles, round_trip_us).await.map_or_else(String::new, |node| {
         format!(" to {}", names.get(&node.to_string()).cloned().unwrap_or(node.short().to_string()))
     });
     let measured = format!(
@@ -118,7 +124,7 @@ async fn timing(
     let outage_us =
         election_timeout_us + heartbeat_us + STAGGER_US + ROUND_TRIPS * round_trip_us.unwrap_or(0);
     let least_ms = (outage_us * 100 / WAITING_PERCENT).div_ceil(100_000) * 100;
-    let view = Registry::new(hosted.node.cluster()).heard().await.ok();
+    let view = Registry::new(handles.node.cluster()).heard().await.ok();
     let apps = view.iter().flat_map(|view| view.apps());
     let short = apps.filter(|(_, app)| app.runs() && app.definition.ttl.0 < least_ms);
     let short: Vec<String> = short.map(|(name, _)| name.to_string()).collect();

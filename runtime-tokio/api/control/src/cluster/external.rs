@@ -2,13 +2,13 @@
 
 use quorate_runtime_tokio::node::cluster::{Cluster, ExternalStatus, Refusal};
 
-use crate::protocol::cluster::Ask;
+use crate::protocol::cluster::ClusterRequest;
 use crate::protocol::ranges::ExternalDoc;
 use crate::protocol::{CheckDoc, Failure};
 use crate::refusals::SEE_STATUS;
 
 /// Refuses the requests that need Quorate's own consensus log.
-pub(super) fn admit(cluster: &Cluster, request: &Ask) -> Result<(), Failure> {
+pub(super) fn admit(cluster: &Cluster, request: &ClusterRequest) -> Result<(), Failure> {
     if !cluster.is_external() {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, Read, Refusal, RegistrySnapshot, WriteOptions,
 };
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::cluster::{Answer, ReadDoc};
 use crate::protocol::{CheckDoc, Failure};
 use crate::token::is_reserved;
@@ -74,8 +74,8 @@ pub(super) async fn check_listable(
 }
 
 /// The `registry` check of `doctor`. Other checks report a leader that cannot be asked.
-pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    let cluster = hosted.node.cluster().with_timeout(CONFIRM_TIMEOUT);
+pub(crate) async fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    let cluster = handles.node.cluster().with_timeout(CONFIRM_TIMEOUT);
     let local = of_items(&items(&cluster, Read::Local).await.ok()?);
     let state = latest(local.map(|_| &cluster)?).await.ok()??;
     Some(match state.lacks_keys() {

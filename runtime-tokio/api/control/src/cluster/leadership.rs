@@ -6,7 +6,7 @@ use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Read};
 
 use super::PROBE_KEY;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::nodes::resolve_target;
 use crate::peer_reports::ask_leader;
 use crate::protocol::Failure;
@@ -16,13 +16,13 @@ use crate::refusals::failure;
 /// Transfers the leadership to the voter `to`, or to the most up-to-date one. Succeeds only once the
 /// new leader has served a read.
 pub(super) async fn transfer(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     timeout: Duration,
     to: Option<&str>,
 ) -> Result<Answer, Failure> {
-    let (cluster, me) = (hosted.node.cluster().with_timeout(timeout), hosted.node.id());
+    let (cluster, me) = (handles.node.cluster().with_timeout(timeout), handles.node.id());
     let to = match to {
-        Some(to) => Some(resolve_target(&hosted.node, to).await?),
+        Some(to) => Some(resolve_target(&handles.node, to).await?),
         None => None,
     };
     let previous = confirmed_leader(&cluster, me).await?;
@@ -34,7 +34,7 @@ pub(super) async fn transfer(
             let message = format!("{target} is unreachable: start it, or choose another voter");
             return Err(Failure::unreachable(message));
         }
-        let stranded = ask_leader(hosted).await.unwrap_or_default();
+        let stranded = ask_leader(handles).await.unwrap_or_default();
         if let Some(target) = to.filter(|it| stranded.contains_key(&it.to_string())) {
             let target = target.short();
             let message = format!("{target} does not follow the leader: see `quorate doctor`");

@@ -2,7 +2,7 @@
 //!
 //! The halves are never merged, because neither can tell which one to keep.
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 
 /// The name of the check, which is also a label in the metrics.
@@ -11,8 +11,8 @@ const CHECK: &str = "split";
 const MAX_LISTED: usize = 8;
 
 /// Describes the split and its remedy, if this node is connected to a peer of a diverged cluster.
-pub async fn describe(hosted: &Hosted) -> Option<String> {
-    let peers = hosted.node.cluster().foreign_peers().await.ok()?;
+pub async fn describe(handles: &NodeHandles) -> Option<String> {
+    let peers = handles.node.cluster().foreign_peers().await.ok()?;
     let diverged = peers.iter().filter(|peer| peer.diverged).take(MAX_LISTED);
     let nodes: Vec<String> = diverged.map(|peer| peer.node.short().to_string()).collect();
     (!nodes.is_empty()).then(|| {
@@ -28,8 +28,8 @@ pub async fn describe(hosted: &Hosted) -> Option<String> {
 }
 
 /// Runs the `split` check.
-pub(crate) async fn examine(hosted: &Hosted) -> CheckDoc {
-    match describe(hosted).await {
+pub(crate) async fn examine(handles: &NodeHandles) -> CheckDoc {
+    match describe(handles).await {
         Some(finding) => CheckDoc::fail(CHECK, finding),
         None => CheckDoc::pass(CHECK, "no connected peer is in a diverged cluster"),
     }

@@ -3,7 +3,7 @@
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{Halt, Levels};
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::{CheckDoc, Failure};
 
 /// The name of the check, which is also a label in the metrics.
@@ -22,8 +22,8 @@ pub(super) fn too_old(node: NodeId) -> Failure {
 
 /// Checks that this node and its connected cluster members support the feature level needed to
 /// apply the consensus log.
-pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    let cluster = hosted.node.cluster();
+pub(crate) async fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    let cluster = handles.node.cluster();
     Some(check(&cluster.levels().await.ok()?, cluster.halted().await.ok()?))
 }
 

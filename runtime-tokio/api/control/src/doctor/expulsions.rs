@@ -4,11 +4,11 @@ use quorate_core::machine::NodeId;
 
 use super::MAX_LISTED;
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::{CheckDoc, Failure};
 
-pub(super) async fn examine(hosted: &Hosted) -> Result<Option<CheckDoc>, Failure> {
-    let mirrors = hosted.node.mirrors_missing_expulsions().await.map_err(node_failure)?;
+pub(super) async fn examine(handles: &NodeHandles) -> Result<Option<CheckDoc>, Failure> {
+    let mirrors = handles.node.mirrors_missing_expulsions().await.map_err(node_failure)?;
     let remedy = "it waits until more members report the removal, so start them. If they are lost, run \
                   `quorate mirror token ID --revoke` and `quorate mirror trust ID --remove` on the mirror \
                   for each removed node, and `quorate mirror use` with this store here. Replace a mirror \

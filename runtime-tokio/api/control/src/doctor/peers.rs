@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::lines;
 use crate::peer_reports::{ROOM, Report, StrandedMembers, ask};
 use crate::protocol::CheckDoc;
@@ -44,12 +44,12 @@ impl Resources {
 }
 
 /// Returns the stranded members that this node knows of: all if it leads, and otherwise at most itself.
-async fn own_stranded(hosted: &Hosted) -> StrandedMembers {
-    let Ok(mut condition) = hosted.node.cluster().condition().await else {
+async fn own_stranded(handles: &NodeHandles) -> StrandedMembers {
+    let Ok(mut condition) = handles.node.cluster().condition().await else {
         return StrandedMembers::new();
     };
     let abstains = condition.repair == Some(Repair::LostRecords);
-    condition.stranded.extend(abstains.then(|| (hosted.node.id(), Stranded::Repairing)));
+    condition.stranded.extend(abstains.then(|| (handles.node.id(), Stranded::Repairing)));
     condition
         .stranded
         .iter()
@@ -57,55 +57,55 @@ async fn own_stranded(hosted: &Hosted) -> StrandedMembers {
         .collect()
 }
 
-fn streams(hosted: &Hosted) -> Option<&Streams> {
-    hosted.joining.as_ref().map(|it| it.streams())
+fn streams(handles: &NodeHandles) -> Option<&Streams> {
+    handles.joining.as_ref().map(|it| it.streams())
 }
 
 /// Answers the other members, until it is dropped.
-pub async fn serve(hosted: Hosted) {
-    let Some(mut incoming) = streams(&hosted).map(|it| it.listen(ROOM)) else { return };
+pub async fn serve(handles: NodeHandles) {
+    let Some(mut incoming) = streams(&handles).map(|it| it.listen(ROOM)) else { return };
     let requests = futures_util::stream::unfold(&mut incoming, |incoming| async {
         incoming.next().await.map(|request| (request, incoming))
     });
-    let hosted = &hosted;
+    let handles = &handles;
     let answer = |(peer, stream)| async move {
-        if let Ok(Err(error)) = timeout(TIMEOUT, answer(hosted, peer, stream)).await {
+        if let Ok(Err(error)) = timeout(TIMEOUT, answer(handles, peer, stream)).await {
             debug!(%error, "cannot report this node's health to another");
         }
     };
     requests.for_each_concurrent(MAX_NODES, answer).await;
 }
 
-async fn answer(hosted: &Hosted, peer: NodeId, mut stream: Stream) -> io::Result<()> {
-    if timeout(DISK_TIMEOUT, crate::stores::check_all_disks(hosted)).await.is_err() {
+async fn answer(handles: &NodeHandles, peer: NodeId, mut stream: Stream) -> io::Result<()> {
+    if timeout(DISK_TIMEOUT, crate::stores::check_all_disks(handles)).await.is_err() {
         // The node cannot look up the peer, so it discloses no more than its silence would.
         lines::write(&mut stream, &[CheckDoc::fail("disk", "it hangs or is overloaded")]).await?;
-    } else if hosted.node.standing(peer).await.map_err(io::Error::other)? == Some(State::Active) {
-        lines::write(&mut stream, &own_failures(hosted).await).await?;
-        lines::write(&mut stream, &own_resources(hosted)).await?;
-        lines::write(&mut stream, &own_stranded(hosted).await).await?;
+    } else if handles.node.standing(peer).await.map_err(io::Error::other)? == Some(State::Active) {
+        lines::write(&mut stream, &own_failures(handles).await).await?;
+        lines::write(&mut stream, &own_resources(handles)).await?;
+        lines::write(&mut stream, &own_stranded(handles).await).await?;
     }
     stream.shutdown().await
 }
 
-pub(crate) fn own_resources(hosted: &Hosted) -> ResourcesDoc {
+pub(crate) fn own_resources(handles: &NodeHandles) -> ResourcesDoc {
     ResourcesDoc {
         memory_bytes: quorate_platform::limits::resident_bytes(),
-        disk_free_bytes: disk(&hosted.data).ok().and_then(|disk| disk.free_bytes),
+        disk_free_bytes: disk(&handles.data).ok().and_then(|disk| disk.free_bytes),
     }
 }
 
-async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
+async fn own_failures(handles: &NodeHandles) -> Vec<CheckDoc> {
     let mut checks = Vec::new();
-    if let Ok(Writability::Refused(_, why)) = Store::addressed(hosted).writability().await {
+    if let Ok(Writability::Refused(_, why)) = Store::addressed(handles).writability().await {
         checks.push(CheckDoc::fail("writes", why));
     }
-    checks.extend(crate::scrub::examine(hosted, false).await);
-    checks.extend(crate::backup::examine(hosted).await);
+    checks.extend(crate::scrub::examine(handles, false).await);
+    checks.extend(crate::backup::examine(handles).await);
     checks.retain(|check| !check.ok);
     // Only the leader knows which members lag or do not answer.
-    if let Ok(condition) = hosted.node.cluster().condition().await {
-        let names = crate::names::all(&hosted.node).await.unwrap_or_default();
+    if let Ok(condition) = handles.node.cluster().condition().await {
+        let names = crate::names::all(&handles.node).await.unwrap_or_default();
         checks.extend(crate::cluster::condition::repairs(&condition, &names));
     }
     checks
@@ -113,22 +113,22 @@ async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
 
 /// Asks the reachable members of the cluster. One that does not answer is left to the other checks.
 pub(super) async fn examine(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     names: &BTreeMap<String, String>,
     resources: &mut Resources,
 ) -> Option<CheckDoc> {
-    let members = hosted.node.cluster().status().await.ok()?.members;
-    let mut contacts = hosted.node.contacts().await.ok()?;
+    let members = handles.node.cluster().status().await.ok()?.members;
+    let mut contacts = handles.node.contacts().await.ok()?;
     contacts.retain(|contact| {
-        contact.node != hosted.node.id()
+        contact.node != handles.node.id()
             && members.iter().any(|it| it.node == contact.node && it.reachable)
     });
     let asked = contacts
         .iter()
         .take(MAX_NODES)
-        .map(|contact| async move { Some((contact.node, ask(hosted, contact, TIMEOUT).await?)) });
+        .map(|contact| async move { Some((contact.node, ask(handles, contact, TIMEOUT).await?)) });
     let mut findings = Vec::new();
-    resources.note(own_stranded(hosted).await);
+    resources.note(own_stranded(handles).await);
     for (node, report) in join_all(asked).await.into_iter().flatten() {
         let Report { failures, resources: reported, stranded } = report;
         resources.note(stranded);

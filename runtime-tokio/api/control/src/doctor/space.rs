@@ -4,18 +4,18 @@ use quorate_runtime_tokio::node::content::blob_store::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::disk;
 use quorate_units::format_size;
 
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 use crate::volumes::{find_fault, folders};
 
-pub(super) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    let free = disk(&hosted.data).ok()?.free_bytes?;
+pub(super) async fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    let free = disk(&handles.data).ok()?.free_bytes?;
     let finding = format!("{} free", format_size(free));
     if free < MIN_FREE_BYTES {
         let finding = format!("{finding}, too little to store blobs: free some space");
         return Some(CheckDoc::warn("disk", finding));
     }
-    Some(match find_fault(&hosted.data, folders(hosted).await, true).await {
+    Some(match find_fault(&handles.data, folders(handles).await, true).await {
         Some(problem) => CheckDoc::warn("disk", problem),
         None => CheckDoc::pass("disk", finding),
     })

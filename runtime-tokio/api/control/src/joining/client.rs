@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use super::{server, state};
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::joining_state::{Joining, REPLACE_MEMBER};
 use crate::protocol::Failure;
 
@@ -25,7 +25,7 @@ use crate::protocol::Failure;
 const LOG_EVERY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// Runs until the node has joined, or cannot.
-pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Result<(), Failure> {
+pub(super) async fn run(handles: &Arc<NodeHandles>, joining: &Joining) -> Result<(), Failure> {
     let (mut requests, mut changes) = (JoinSet::new(), joining.changes());
     let mut logged = (Instant::now(), String::new());
     while let Some(progress) = joining.progress() {
@@ -46,7 +46,7 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Result<(), F
             }
             Some(Action::Send { address, attempt, request }) => {
                 requests.spawn(task::boxed(send(
-                    Arc::clone(hosted),
+                    Arc::clone(handles),
                     joining.clone(),
                     address,
                     attempt,
@@ -55,18 +55,18 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Result<(), F
                 continue;
             }
             Some(Action::GiveUp(why)) => return Err(refused(joining, why)),
-            Some(Action::Found) => found(hosted, joining).await,
-            Some(Action::Join(ticket)) => join(hosted, &ticket).await,
-            Some(Action::Finish) => state::set_enrolling(&hosted.data, false),
+            Some(Action::Found) => found(handles, joining).await,
+            Some(Action::Join(ticket)) => join(handles, &ticket).await,
+            Some(Action::Finish) => state::set_enrolling(&handles.data, false),
         };
         stored?;
-        let stage = state::read(&hosted.node, &hosted.data).await?;
+        let stage = state::read(&handles.node, &handles.data).await?;
         if stage == Stage::Done {
             info!("this node has finished joining");
         }
         joining.update(|joiner, now| joiner.on_stored(stage, now));
     }
-    name_founder(hosted, joining).await
+    name_founder(handles, joining).await
 }
 
 fn refused(joining: &Joining, why: Refusal) -> Failure {
@@ -92,41 +92,41 @@ fn refused(joining: &Joining, why: Refusal) -> Failure {
     Failure::refused(format!("cannot join through {seeds}: {why}. {remedy}"))
 }
 
-async fn found(hosted: &Hosted, joining: &Joining) -> Result<(), Failure> {
+async fn found(handles: &NodeHandles, joining: &Joining) -> Result<(), Failure> {
     // The cluster comes first: it is the durable record that this node has founded the mesh.
     let failed = |error| Failure::failed(format!("cannot found a cluster: {error}"));
-    state::set_enrolling(&hosted.data, true)?;
-    if hosted.node.cluster().is_external() {
-        state::set_founded(&hosted.data)?;
+    state::set_enrolling(&handles.data, true)?;
+    if handles.node.cluster().is_external() {
+        state::set_founded(&handles.data)?;
     } else if let Some(policy) = &joining.config().policy {
-        policy.found(&hosted.node).await?;
+        policy.found(&handles.node).await?;
     } else {
-        hosted.node.cluster().init().await.map_err(failed)?;
+        handles.node.cluster().init().await.map_err(failed)?;
     }
     info!("all hosts have started: founded the mesh and the cluster");
-    name_founder(hosted, joining).await
+    name_founder(handles, joining).await
 }
 
 /// Names the founder, also after a crash while it founded. Other nodes are named when they are admitted.
-async fn name_founder(hosted: &Hosted, joining: &Joining) -> Result<(), Failure> {
-    if joining.config().seeds.is_empty() || !state::is_enrolling(&hosted.data) {
+async fn name_founder(handles: &NodeHandles, joining: &Joining) -> Result<(), Failure> {
+    if joining.config().seeds.is_empty() || !state::is_enrolling(&handles.data) {
         return Ok(());
     }
     let name = joining.config().name.as_deref();
-    let changes = server::naming(&hosted.node, hosted.node.id(), name).await?;
+    let changes = server::naming(&handles.node, handles.node.id(), name).await?;
     if !changes.is_empty()
-        && let Err(error) = hosted.node.write(changes).await
+        && let Err(error) = handles.node.write(changes).await
     {
         warn!(%error, "cannot name this node: use `quorate name`");
     }
-    state::set_enrolling(&hosted.data, false)
+    state::set_enrolling(&handles.data, false)
 }
 
-async fn join(hosted: &Hosted, ticket: &str) -> Result<(), Failure> {
+async fn join(handles: &NodeHandles, ticket: &str) -> Result<(), Failure> {
     let invalid = |error| Failure::failed(format!("a seed sent a bad ticket: {error}"));
     let ticket = ticket.parse().map_err(invalid)?;
-    state::set_enrolling(&hosted.data, true)?;
-    match hosted.node.join(ticket).await {
+    state::set_enrolling(&handles.data, true)?;
+    match handles.node.join(ticket).await {
         Ok(mesh) => {
             info!(%mesh, "joined the mesh");
             Ok(())
@@ -134,23 +134,23 @@ async fn join(hosted: &Hosted, ticket: &str) -> Result<(), Failure> {
         // A founder that was restored from its key counts as alone until it has synced the members.
         Err(NodeError::Join(JoinError::AlreadyJoined)) => Ok(()),
         Err(NodeError::Join(JoinError::HasEntries { .. })) => {
-            let me = hosted.node.id().short().to_string();
+            let me = handles.node.id().short().to_string();
             let more =
                 format!(". The mesh has admitted this node: run `quorate remove {me}` there");
-            Err(state::has_data(&hosted.data, &more))
+            Err(state::has_data(&handles.data, &more))
         }
         Err(error) => Err(node_failure(error)),
     }
 }
 
 async fn send(
-    hosted: Arc<Hosted>,
+    handles: Arc<NodeHandles>,
     joining: Joining,
     address: String,
     attempt: u64,
     request: Request,
 ) {
-    let exchange = exchange(&hosted, &joining, &address, request);
+    let exchange = exchange(&handles, &joining, &address, request);
     // The joiner has the same timeout, and repeats the request.
     let Ok(outcome) = timeout(Duration::from_millis(REQUEST_TIMEOUT_MS), exchange).await else {
         return;
@@ -158,9 +158,9 @@ async fn send(
     let (from, response) = match outcome {
         Ok((from, response)) => (Some(from), response),
         Err(error) => {
-            let advice = match loopback_advice(&hosted, &address).await {
+            let advice = match loopback_advice(&handles, &address).await {
                 Some(advice) => advice,
-                None => family_advice(&hosted, &address).await.unwrap_or_default(),
+                None => family_advice(&handles, &address).await.unwrap_or_default(),
             };
             (None, Response::Unavailable(format!("{error}{advice}")))
         }
@@ -170,8 +170,8 @@ async fn send(
 
 /// Returns advice if the seed's name resolves to a loopback address, on which this node does not
 /// listen. Debian and Ubuntu map a host's own name to 127.0.1.1.
-async fn loopback_advice(hosted: &Hosted, seed: &str) -> Option<String> {
-    let own: SocketAddr = hosted.node.listens()?.parse().ok()?;
+async fn loopback_advice(handles: &NodeHandles, seed: &str) -> Option<String> {
+    let own: SocketAddr = handles.node.listens()?.parse().ok()?;
     if own.ip().is_unspecified() || seed.parse::<SocketAddr>().is_ok() {
         return None;
     }
@@ -186,9 +186,9 @@ async fn loopback_advice(hosted: &Hosted, seed: &str) -> Option<String> {
 }
 
 /// Returns advice if the seed has only IPv6 addresses, while nodes are set to listen on IPv4.
-async fn family_advice(hosted: &Hosted, seed: &str) -> Option<String> {
+async fn family_advice(handles: &NodeHandles, seed: &str) -> Option<String> {
     bug!(ipv6_seeds_get_no_advice => return None);
-    let own: SocketAddrV4 = hosted.node.listens()?.parse().ok()?;
+    let own: SocketAddrV4 = handles.node.listens()?.parse().ok()?;
     let is_ipv6 = tokio::net::lookup_host(seed).await.ok()?.all(|address| address.is_ipv6());
     is_ipv6.then(|| {
         format!(" (it has only IPv6 addresses: start the nodes with --listen [::]:{})", own.port())
@@ -196,12 +196,12 @@ async fn family_advice(hosted: &Hosted, seed: &str) -> Option<String> {
 }
 
 pub(super) async fn sign(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     joining: &Joining,
     to: NodeId,
     request: Request,
 ) -> io::Result<SignedRequest> {
-    let me = hosted.node.id();
+    let me = handles.node.id();
     let config = joining.config();
     let secret = config.secret.as_ref().ok_or_else(|| io::Error::other("there is no secret"))?;
     let failed = |failure: Failure| io::Error::other(failure.message);
@@ -211,29 +211,29 @@ pub(super) async fn sign(
         proof: secret.credential.prove(me, to),
         request,
         name: config.name.clone(),
-        is_disconnected: !server::is_connected(&hosted.node, to).await.map_err(failed)?,
+        is_disconnected: !server::is_connected(&handles.node, to).await.map_err(failed)?,
         is_objection: false,
         attestation: attestation.transpose().map_err(failed)?,
     })
 }
 
 async fn exchange(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     joining: &Joining,
     address: &str,
     request: Request,
 ) -> io::Result<(NodeId, Response<String>)> {
-    let (me, config) = (hosted.node.id(), joining.config());
+    let (me, config) = (handles.node.id(), joining.config());
     let credential = &config.secret.as_ref().expect("--join requires a secret").credential;
     // Behind NAT a node may be unable to reach its own public address.
-    let opened = match hosted.node.address() == Some(address) {
+    let opened = match handles.node.address() == Some(address) {
         true => None,
         false => joining.streams().open_any(&format!("{address}/{ROOM}")).await?,
     };
     let Some((seed, mut stream)) = opened else {
         return Ok((me, Response::Unavailable(String::new())));
     };
-    wire::write(&mut stream, &sign(hosted, joining, seed, request).await?).await?;
+    wire::write(&mut stream, &sign(handles, joining, seed, request).await?).await?;
     let answer = wire::read(&mut stream).await.map_err(|_| {
         io::Error::other("it closed the connection: it is starting, or runs an older version")
     });
@@ -247,7 +247,7 @@ async fn exchange(
     }
     if matches!(request, Request::Enroll { .. }) && !matches!(response, Response::Enrolled) {
         // The ticket has the addresses that members advertise, which may not be reachable from here.
-        let _ = hosted.node.found_at(address.to_owned()).await;
+        let _ = handles.node.found_at(address.to_owned()).await;
     }
     Ok((seed, response))
 }

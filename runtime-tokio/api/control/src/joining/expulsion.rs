@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use crate::failures::{node_failure, write_failure};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::names::NAMES;
 use crate::protocol::{Code, Failure};
 use crate::refusals;
@@ -31,24 +31,24 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A member's keys, each with the last valid sequence number of its chain.
 type Ends = Vec<(NodeId, u64)>;
 
-fn has_joined_unattended(hosted: &Hosted) -> bool {
-    let config = hosted.joining.as_ref().filter(|_| hosted.first.is_none()).map(|it| it.config());
+fn has_joined_unattended(handles: &NodeHandles) -> bool {
+    let config = handles.joining.as_ref().filter(|_| handles.first.is_none()).map(|it| it.config());
     config.is_some_and(|it| !it.seeds.is_empty() || it.policy.is_some())
 }
 
 /// Returns the ends of a member that only the cluster can remove.
-pub(crate) async fn plan(hosted: &Hosted, node: NodeId) -> Result<Option<Ends>, Failure> {
+pub(crate) async fn plan(handles: &NodeHandles, node: NodeId) -> Result<Option<Ends>, Failure> {
     bug!(lost_founder_cannot_be_removed => return Ok(None));
-    if node == hosted.node.id() || !has_joined_unattended(hosted) {
+    if node == handles.node.id() || !has_joined_unattended(handles) {
         return Ok(None);
     }
-    hosted.node.plan_expulsion(node).await.map_err(node_failure)
+    handles.node.plan_expulsion(node).await.map_err(node_failure)
 }
 
 /// Removes `node` from the cluster, and then from the mesh.
-pub(crate) async fn expel(hosted: &Hosted, node: NodeId, ends: Ends) -> Result<(), Failure> {
-    let me = hosted.node.id();
-    let cluster = hosted.node.cluster();
+pub(crate) async fn expel(handles: &NodeHandles, node: NodeId, ends: Ends) -> Result<(), Failure> {
+    let me = handles.node.id();
+    let cluster = handles.node.cluster();
     match cluster.remove(node).await {
         Ok(()) | Err(ClusterError::Refused(Error::NotAMember(_))) => {}
         Err(error) => return Err(refusals::still_votes(me, node, &error)),
@@ -62,41 +62,41 @@ pub(crate) async fn expel(hosted: &Hosted, node: NodeId, ends: Ends) -> Result<(
     let Some(item) = cluster.get(key, Read::Linearizable).await.map_err(failed)?.1 else {
         return written.map(drop).map_err(failed);
     };
-    apply(hosted, &item.value).await?;
+    apply(handles, &item.value).await?;
     // No entry of the store records the removal, so a backup would keep the name.
-    let freed = hosted.node.delete(format!("{NAMES}{node}").as_bytes()).await;
-    match freed.map_err(|error| write_failure(hosted, error)) {
+    let freed = handles.node.delete(format!("{NAMES}{node}").as_bytes()).await;
+    match freed.map_err(|error| write_failure(handles, error)) {
         // The node had no name, or another host was first.
         Err(why) if why.code == Code::NotFound => Ok(()),
         freed => freed.map(drop),
     }
 }
 
-async fn apply(hosted: &Hosted, record: &[u8]) -> Result<(), Failure> {
+async fn apply(handles: &NodeHandles, record: &[u8]) -> Result<(), Failure> {
     let ends: Ends = serde_json::from_slice(record).unwrap_or_else(|error| {
         warn!(%error, "ignoring a malformed expulsion in the registry");
         Ends::new()
     });
     // A member's first key is its ID.
-    let Some(&(node, _)) = ends.first().filter(|(node, _)| *node != hosted.node.id()) else {
+    let Some(&(node, _)) = ends.first().filter(|(node, _)| *node != handles.node.id()) else {
         return Ok(());
     };
     info!(node = %node.short(), "the cluster has removed a member from the mesh");
-    hosted.node.expel(ends).await.map_err(node_failure)
+    handles.node.expel(ends).await.map_err(node_failure)
 }
 
 /// Applies the cluster's expulsions.
-pub(super) async fn follow(hosted: &Hosted) -> Infallible {
+pub(super) async fn follow(handles: &NodeHandles) -> Infallible {
     let mut applied = BTreeSet::new();
-    while has_joined_unattended(hosted) {
+    while has_joined_unattended(handles) {
         let all = List { prefix: PREFIX.into(), ..List::default() };
-        let page = hosted.node.cluster().list(all, Read::Local).await;
+        let page = handles.node.cluster().list(all, Read::Local).await;
         let page = page.inspect_err(|error| debug!(%error, "cannot read the expulsions"));
         for item in page.into_iter().flat_map(|page| page.items) {
             if applied.contains(&item.key) {
                 continue;
             }
-            match apply(hosted, &item.value).await {
+            match apply(handles, &item.value).await {
                 Ok(()) => drop(applied.insert(item.key)),
                 Err(failure) => warn!(%failure, "cannot expel a member yet; retrying"),
             }

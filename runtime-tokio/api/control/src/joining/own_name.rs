@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::{server, state};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::joining_state::Joining;
 use crate::protocol::Failure;
 use crate::stores::{Store, Writability};
@@ -22,32 +22,32 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether an invitation would be the mesh's first, which names the founder.
-pub(crate) async fn is_first_invitation(hosted: &Hosted) -> Result<bool, Failure> {
-    let members = hosted.node.quick_status().await?.members;
-    Ok(members.iter().all(|it| it.node == hosted.node.id() || it.state == State::Mirror))
+pub(crate) async fn is_first_invitation(handles: &NodeHandles) -> Result<bool, Failure> {
+    let members = handles.node.quick_status().await?.members;
+    Ok(members.iter().all(|it| it.node == handles.node.id() || it.state == State::Mirror))
 }
 
 /// Makes the node take its name as soon as it can. A failure does not undo the invitation, so it is
 /// only logged.
-pub(crate) fn request(hosted: &Hosted) {
+pub(crate) fn request(handles: &NodeHandles) {
     // Only the main store has names.
-    if hosted.first.is_some() {
+    if handles.first.is_some() {
         return;
     }
-    if let Err(failure) = state::set_unnamed(&hosted.data, true) {
+    if let Err(failure) = state::set_unnamed(&handles.data, true) {
         warn!(%failure, "cannot name this node: use `quorate name`");
     }
-    if let Some(joining) = &hosted.joining {
+    if let Some(joining) = &handles.joining {
         joining.update(|_, _| ());
     }
 }
 
 /// Carries out each [`request`].
-pub(super) async fn run(hosted: &Hosted, joining: &Joining) -> Infallible {
+pub(super) async fn run(handles: &NodeHandles, joining: &Joining) -> Infallible {
     let mut changes = joining.changes();
     loop {
-        if state::is_unnamed(&hosted.data)
-            && let Err(failure) = take(hosted, joining.config().name.as_deref()).await
+        if state::is_unnamed(&handles.data)
+            && let Err(failure) = take(handles, joining.config().name.as_deref()).await
         {
             warn!(%failure, "cannot name this node: use `quorate name`");
         }
@@ -56,11 +56,11 @@ pub(super) async fn run(hosted: &Hosted, joining: &Joining) -> Infallible {
     }
 }
 
-async fn take(hosted: &Hosted, name: Option<&str>) -> Result<(), Failure> {
-    let node = &hosted.node;
+async fn take(handles: &NodeHandles, name: Option<&str>) -> Result<(), Failure> {
+    let node = &handles.node;
     while name.is_some() {
-        let is_ready = match Store::addressed(hosted).writability().await? {
-            Writability::Writable => is_founder(hosted).await? || has_synced(hosted).await?,
+        let is_ready = match Store::addressed(handles).writability().await? {
+            Writability::Writable => is_founder(handles).await? || has_synced(handles).await?,
             Writability::ReadOnly(_) => break,
             Writability::Pending(_) | Writability::Refused(..) => false,
         };
@@ -73,16 +73,16 @@ async fn take(hosted: &Hosted, name: Option<&str>) -> Result<(), Failure> {
         }
         sleep(RETRY_INTERVAL).await;
     }
-    state::set_unnamed(&hosted.data, false)
+    state::set_unnamed(&handles.data, false)
 }
 
-async fn is_founder(hosted: &Hosted) -> Result<bool, Failure> {
-    let status = hosted.node.quick_status().await?;
-    Ok(status.founding.is_some_and(|founding| founding.founder == hosted.node.id()))
+async fn is_founder(handles: &NodeHandles) -> Result<bool, Failure> {
+    let status = handles.node.quick_status().await?;
+    Ok(status.founding.is_some_and(|founding| founding.founder == handles.node.id()))
 }
 
 /// Syncs with the peers, so that the node knows the names in use, and any that it was given.
-async fn has_synced(hosted: &Hosted) -> Result<bool, Failure> {
-    let peers = hosted.node.sync(None, SYNC_TIMEOUT).await?;
+async fn has_synced(handles: &NodeHandles) -> Result<bool, Failure> {
+    let peers = handles.node.sync(None, SYNC_TIMEOUT).await?;
     Ok(peers.iter().any(|peer| peer.in_sync))
 }

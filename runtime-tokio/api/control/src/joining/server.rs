@@ -11,7 +11,7 @@ use quorate_core::membership::State;
 use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Stream;
-use quorate_runtime_tokio::node::cluster::Seat;
+use quorate_runtime_tokio::node::cluster::MemberRole;
 use quorate_runtime_tokio::task;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
@@ -23,7 +23,7 @@ use super::tokens;
 use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use crate::audit;
 use crate::failures::write_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::joining_state::{Joining, Secret};
 use crate::names;
 use crate::protocol::Failure;
@@ -48,16 +48,16 @@ struct Grant {
 }
 
 struct Admission {
-    hosted: Arc<Hosted>,
+    handles: Arc<NodeHandles>,
     joining: Joining,
     /// Held during an invitation, so that two nodes do not get the same name.
     inviting: Mutex<()>,
     next_log: Mutex<Instant>,
 }
 
-pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Infallible {
+pub(super) async fn run(handles: &Arc<NodeHandles>, joining: &Joining) -> Infallible {
     let admission = Arc::new(Admission {
-        hosted: Arc::clone(hosted),
+        handles: Arc::clone(handles),
         joining: joining.clone(),
         inviting: Mutex::new(()),
         next_log: Mutex::new(Instant::now()),
@@ -85,7 +85,7 @@ impl Admission {
                 let response = self.respond(peer, &signed, grant).await;
                 let response = response.unwrap_or_else(|why| Response::Unavailable(why.message));
                 let policy = self.joining.config().policy.as_ref();
-                let attestation = policy.map(|it| it.attest(self.hosted.node.id(), peer));
+                let attestation = policy.map(|it| it.attest(self.handles.node.id(), peer));
                 let attestation = attestation.transpose().inspect_err(|why| warn!("{why}"));
                 SignedResponse {
                     proof: Some(proof),
@@ -112,7 +112,7 @@ impl Admission {
 
     /// Returns this node's proof, and what the credential allows.
     async fn authenticate(&self, peer: NodeId, signed: &SignedRequest) -> Option<(Proof, Grant)> {
-        let node = &self.hosted.node;
+        let node = &self.handles.node;
         if let Some(secret) = self.joining.config().secret.as_ref().filter(|it| !it.is_token)
             && let Some(proof) = secret.credential.verifier().accept(signed.proof, peer, node.id())
         {
@@ -132,7 +132,7 @@ impl Admission {
         grant: Grant,
     ) -> Result<Response<String>, Failure> {
         let request = signed.request;
-        let node = &self.hosted.node;
+        let node = &self.handles.node;
         // A join token admits by itself.
         let is_by_secret = |it: &Secret| it.credential.verifier().id() == signed.credential;
         let config = self.joining.config();
@@ -182,7 +182,7 @@ impl Admission {
     /// Catches up with the cluster's leader. A member that is cut off, or was switched off, may have missed a
     /// removal, and would admit the removed machine for good.
     async fn learn_of_removals(&self) -> Result<(), Failure> {
-        let node = &self.hosted.node;
+        let node = &self.handles.node;
         let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
         let status = node.cluster().status().await.map_err(failed)?;
         if status.cluster.is_none() || node.cluster().is_external() {
@@ -212,15 +212,15 @@ impl Admission {
         peer: NodeId,
         signed: &SignedRequest,
     ) -> Result<Response<String>, Failure> {
-        let (hosted, node) = (&self.hosted, &self.hosted.node);
+        let (handles, node) = (&self.handles, &self.handles.node);
         let ticket = async || Ok(Response::Ticket(node.ticket(peer).await?.to_string()));
         let _inviting = self.inviting.lock().await;
         if node.standing(peer).await? != Some(State::Active) {
             let mut changes = vec![Change::Invite { node: peer }];
             changes.extend(naming(node, peer, signed.name.as_deref()).await?);
-            node.write(changes).await.map_err(|error| write_failure(hosted, error))?;
+            node.write(changes).await.map_err(|error| write_failure(handles, error))?;
             let subject = format!("{peer} with credential {:08x}", signed.credential);
-            audit::log(hosted, Audit { action: "admit", subject, frequent: false }).await;
+            audit::log(handles, Audit { action: "admit", subject, frequent: false }).await;
         } else if signed.is_disconnected && is_connected(node, peer).await? {
             bug!(copied_node_is_admitted => return ticket().await);
             // Both would sign entries with one key, and the mesh would discard them.
@@ -233,19 +233,22 @@ impl Admission {
 
     async fn enroll(&self, peer: NodeId, role: JoinRole) -> Result<Response<String>, Failure> {
         let seat = match role {
-            _ if self.hosted.node.cluster().is_external() => return Ok(Response::Enrolled),
-            JoinRole::Voter => Seat::Voter,
-            JoinRole::Learner => Seat::Learner,
+            _ if self.handles.node.cluster().is_external() => return Ok(Response::Enrolled),
+            JoinRole::Voter => MemberRole::Voter,
+            JoinRole::Learner => MemberRole::Learner,
             JoinRole::None => return Ok(Response::Enrolled),
         };
-        let cluster = self.hosted.node.cluster();
+        let cluster = self.handles.node.cluster();
         let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
         let status = cluster.status().await.map_err(failed)?;
         if status.cluster.is_none() {
             return Ok(Response::NoCluster);
         }
         // An operator may have given it a vote meanwhile.
-        if !status.members.iter().any(|member| member.node == peer && member.seat != Seat::Learner)
+        if !status
+            .members
+            .iter()
+            .any(|member| member.node == peer && member.seat != MemberRole::Learner)
         {
             cluster.add(peer, seat).await.map_err(failed)?;
         }

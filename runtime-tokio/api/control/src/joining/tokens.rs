@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::audit;
 use crate::date::now_ms;
 use crate::failures::write_failure;
-use crate::handles::{Hosted, Replies, send};
+use crate::handles::{NodeHandles, Replies, send};
 use crate::joining_state::TOKEN_PREFIX;
-use crate::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
+use crate::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenDoc, JoinTokenRequest};
 use crate::protocol::properties::Audit;
 use crate::protocol::{Failure, Reply};
 
@@ -35,26 +35,26 @@ pub(super) struct StoredToken {
 }
 
 pub(crate) async fn answer(
-    hosted: &Hosted,
-    request: JoinTokenAsk,
+    handles: &NodeHandles,
+    request: JoinTokenRequest,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let tokens = all(&hosted.node).await?;
+    let tokens = all(&handles.node).await?;
     let answer = match request {
-        JoinTokenAsk::Create { lifetime_ms, role } => {
+        JoinTokenRequest::Create { lifetime_ms, role } => {
             let text = new_token(&tokens);
             let subject = format!("{} {role}", id_of(&text));
             let audit = Audit { action: "create join token", subject, frequent: false };
-            let created = create(hosted, tokens, text, lifetime_ms, role);
-            audit::around(hosted, Some(audit), created).await?
+            let created = create(handles, tokens, text, lifetime_ms, role);
+            audit::around(handles, Some(audit), created).await?
         }
-        JoinTokenAsk::List => {
+        JoinTokenRequest::List => {
             for token in tokens {
                 send(replies, Reply::JoinToken(JoinTokenAnswer::Listed(token))).await?;
             }
             return Ok(());
         }
-        JoinTokenAsk::Revoke { id } => {
+        JoinTokenRequest::Revoke { id } => {
             let id = id_of(&id);
             if u32::from_str_radix(&id, 16).is_err() {
                 let message = "expected a join token, or its id from `quorate join-token list`";
@@ -64,8 +64,8 @@ pub(crate) async fn answer(
                 let message = "there is no such join token: `quorate join-token list` shows all";
                 return Err(Failure::not_found(message));
             }
-            let deleted = hosted.node.delete(key(&id).as_bytes()).await;
-            deleted.map_err(|error| write_failure(hosted, error))?;
+            let deleted = handles.node.delete(key(&id).as_bytes()).await;
+            deleted.map_err(|error| write_failure(handles, error))?;
             JoinTokenAnswer::Revoked { id }
         }
     };
@@ -89,7 +89,7 @@ fn new_token(existing: &[JoinTokenDoc]) -> String {
 
 /// Stores a token, and deletes the expired ones.
 async fn create(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     existing: Vec<JoinTokenDoc>,
     text: String,
     lifetime_ms: u64,
@@ -110,11 +110,11 @@ async fn create(
     let stored = StoredToken {
         token: JoinTokenDoc { id: id.clone(), role, created_ms, expires_ms },
         verifier: Credential::new(text.as_bytes()).verifier().clone(),
-        removals: hosted.node.removals().await?,
+        removals: handles.node.removals().await?,
     };
     let value = serde_json::to_vec(&stored).expect("a token is text and numbers");
     changes.push(Change::Put { key: key(&id).into(), value: value.into() });
-    hosted.node.write(changes).await.map_err(|error| write_failure(hosted, error))?;
+    handles.node.write(changes).await.map_err(|error| write_failure(handles, error))?;
     Ok(JoinTokenAnswer::Created { id, token: text, role, expires_ms })
 }
 

@@ -7,7 +7,7 @@ use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::mirror::{Backup, BackupError, Mirror};
 
 use crate::date::{now_ms, utc};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::mirror::MirrorAnswer;
 use crate::protocol::{Code, Failure};
 use crate::scrub_state::Outcome;
@@ -16,17 +16,17 @@ use crate::scrub_state::Outcome;
 const LAST: &str = "reception/last-backup";
 
 /// Describes the latest backup of the stores that this node mirrors. `None` if it is no mirror.
-pub(crate) async fn describe_last(hosted: &Hosted) -> Option<String> {
-    let is_mirror = hosted.mirror.as_ref()?.look(|it| it.books().is_some()).await.ok()?;
+pub(crate) async fn describe_last(handles: &NodeHandles) -> Option<String> {
+    let is_mirror = handles.mirror.as_ref()?.look(|it| it.accounting().is_some()).await.ok()?;
     is_mirror.then(|| {
-        let last = fs::read_to_string(hosted.data.join(LAST)).ok().filter(|it| !it.is_empty());
+        let last = fs::read_to_string(handles.data.join(LAST)).ok().filter(|it| !it.is_empty());
         last.unwrap_or_else(|| "none is recorded: see `quorate mirror backup`".to_owned())
     })
 }
 
 /// Returns a mirrored log that has lost records, which no member has supplied again.
-async fn incomplete_log(hosted: &Hosted) -> Option<String> {
-    let scrubber = hosted.scrubber.as_ref()?;
+async fn incomplete_log(handles: &NodeHandles) -> Option<String> {
+    let scrubber = handles.scrubber.as_ref()?;
     // The backup may have found the damage, by opening a dormant store.
     scrubber.recheck(Outcome::Intact).await;
     let is_log = |file: &String| file.starts_with("mirrored/") && file.ends_with(FILE_NAME);
@@ -34,11 +34,11 @@ async fn incomplete_log(hosted: &Hosted) -> Option<String> {
 }
 
 pub(super) async fn run(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mirror: &Mirror,
     folder: &Path,
 ) -> Result<MirrorAnswer, Failure> {
-    let data = &hosted.data;
+    let data = &handles.data;
     let refused = |code, why: &str| {
         Failure::new(code, format!("cannot back up to {}: {why}", folder.display()))
     };
@@ -60,7 +60,7 @@ pub(super) async fn run(
         };
         refused(code, &error.to_string())
     })?;
-    if let Some(file) = incomplete_log(hosted).await {
+    if let Some(file) = incomplete_log(handles).await {
         return Err(Failure::storage(format!(
             "the backup in {} may lack entries, because {file} is damaged: repeat it once a member \
              of that store has connected",

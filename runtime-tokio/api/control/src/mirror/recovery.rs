@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tracing::{debug, info};
 
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::lines;
 use crate::protocol::Failure;
 
@@ -32,8 +32,8 @@ const MAX_STORES: usize = 16;
 const MAX_BYTES: u64 = 16 << 10;
 
 /// Answers owners until it is dropped.
-pub(crate) async fn serve(hosted: &Hosted) {
-    let (Some(joining), Some(mirror)) = (&hosted.joining, &hosted.mirror) else { return };
+pub(crate) async fn serve(handles: &NodeHandles) {
+    let (Some(joining), Some(mirror)) = (&handles.joining, &handles.mirror) else { return };
     let mut incoming = joining.streams().listen(ROOM);
     while let Some((owner, mut stream)) = incoming.next().await {
         let owned = move |machine: &Machine| {
@@ -43,8 +43,11 @@ pub(crate) async fn serve(hosted: &Hosted) {
                 it.contacts.iter().any(|at| shared_listener::split(&at.address).0 == at.address)
                     || it.contacts.iter().all(|at| at.node != owner)
             };
-            let stores =
-                machine.books().into_iter().flat_map(|books| books.stores()).map(|(_, it)| it);
+            let stores = machine
+                .accounting()
+                .into_iter()
+                .flat_map(|accounting| accounting.stores())
+                .map(|(_, it)| it);
             let owned = stores
                 .filter(|it| it.leases.contains_key(&owner) && it.leaving.is_none() && is_main(it));
             owned.take(MAX_STORES).map(|it| it.founding).collect::<Vec<Founding>>()
@@ -62,14 +65,14 @@ pub(crate) async fn serve(hosted: &Hosted) {
 /// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
 /// Returns whether the store is yet to come from the mirror.
 pub(super) async fn rejoin(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mirror: NodeId,
     address: &str,
 ) -> Result<bool, Failure> {
     bug!(empty_owner_keeps_its_new_store => return Ok(false));
-    let status = hosted.node.quick_status().await?;
+    let status = handles.node.quick_status().await?;
     let is_new = status.node.held == 0;
-    let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(false) };
+    let Some(joining) = handles.joining.as_ref().filter(|_| is_new) else { return Ok(false) };
     let ask = async {
         let stream = joining.streams().open(&format!("{address}/{ROOM}"), mirror).await?;
         lines::read::<Vec<Founding>>(&mut BufReader::new(stream.take(MAX_BYTES))).await
@@ -82,7 +85,7 @@ pub(super) async fn rejoin(
             return Ok(false);
         }
     };
-    if let Some(founding) = status.founding.filter(|it| it.founder != hosted.node.id()) {
+    if let Some(founding) = status.founding.filter(|it| it.founder != handles.node.id()) {
         if owned.is_empty() || owned.contains(&founding) {
             return Ok(!owned.is_empty());
         }
@@ -109,7 +112,7 @@ pub(super) async fn rejoin(
         return Err(Failure::refused(message));
     }
     let Some(ticket) = tickets.pop() else { return Ok(has_this_store) };
-    match hosted.node.join(ticket).await {
+    match handles.node.join(ticket).await {
         Ok(store) => info!(%store, "recovering this node's store from its mirror"),
         Err(NodeError::Join(JoinError::AlreadyJoined)) => {}
         Err(error) => return Err(node_failure(error)),

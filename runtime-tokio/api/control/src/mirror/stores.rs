@@ -11,7 +11,7 @@ use quorate_runtime_tokio::mirror::{BlobStatus, Mirror};
 use quorate_runtime_tokio::node::stores::{FIRST, Stores};
 
 use super::verdict_name;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::ids::full_id;
 use crate::protocol::mirror::{BucketDoc, MirroredBlobsDoc, MirroredStoreDoc, SideDoc};
 use crate::protocol::{CheckDoc, Failure};
@@ -19,11 +19,11 @@ use quorate_bulk::lines::size;
 
 /// Resolves the stores of `mirror use`. Returns `None` if the command names none.
 pub(super) fn selection(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     named: &[String],
     all: bool,
 ) -> Result<Option<Selection>, Failure> {
-    let kept = hosted.stores.as_ref().map_or_default(Stores::kept);
+    let kept = handles.stores.as_ref().map_or_default(Stores::kept);
     let mut selection = Selection { all, named: BTreeMap::new() };
     for text in named.iter().map(|text| text.trim()).filter(|text| *text != FIRST) {
         let (name, priority) =
@@ -62,9 +62,12 @@ pub(super) async fn default_selection(mirror: &Mirror, id: NodeId) -> Result<Sel
 }
 
 /// Fails if a mirror could read anything in the main store, or in those of `selection`.
-pub(super) async fn check_encrypted(hosted: &Hosted, selection: &Selection) -> Result<(), Failure> {
-    let mut stores = vec![(FIRST.to_owned(), hosted.node.clone())];
-    for kept in hosted.stores.as_ref().map_or_default(Stores::kept) {
+pub(super) async fn check_encrypted(
+    handles: &NodeHandles,
+    selection: &Selection,
+) -> Result<(), Failure> {
+    let mut stores = vec![(FIRST.to_owned(), handles.node.clone())];
+    for kept in handles.stores.as_ref().map_or_default(Stores::kept) {
         if selection.contains(&kept.declared.founding.store()) {
             let name = kept.declared.name;
             let opened = kept.opened.map_err(|why| {
@@ -105,8 +108,8 @@ pub(crate) async fn check_store(name: Option<&str>, node: &Node) -> Result<(), F
 }
 
 /// Names each existing store that `selection` includes. That records the consent to its plaintext.
-pub(super) fn allow_plaintext(hosted: &Hosted, selection: &mut Selection) {
-    for kept in hosted.stores.as_ref().map_or_default(Stores::kept) {
+pub(super) fn allow_plaintext(handles: &NodeHandles, selection: &mut Selection) {
+    for kept in handles.stores.as_ref().map_or_default(Stores::kept) {
         let store = kept.declared.founding.store();
         if selection.contains(&store) {
             selection.named.entry(store).or_default();
@@ -115,21 +118,24 @@ pub(super) fn allow_plaintext(hosted: &Hosted, selection: &mut Selection) {
 }
 
 /// Returns the IDs of the open stores that `selection` includes.
-pub(super) fn selected(hosted: &Hosted, selection: &Selection) -> Vec<Hash> {
-    let kept = hosted.stores.as_ref().map_or_default(Stores::kept);
+pub(super) fn selected(handles: &NodeHandles, selection: &Selection) -> Vec<Hash> {
+    let kept = handles.stores.as_ref().map_or_default(Stores::kept);
     let open = kept.iter().filter(|store| store.opened.is_ok());
     open.map(|store| store.declared.founding.store()).filter(|it| selection.contains(it)).collect()
 }
 
 /// Returns the mirrors that should have the secondary store of `node`: those that are connected to it,
 /// and those that this node has chosen for it, unless they have refused or evicted it.
-pub(crate) async fn mirrors_of(hosted: &Hosted, node: &Node) -> Result<BTreeSet<NodeId>, Failure> {
+pub(crate) async fn mirrors_of(
+    handles: &NodeHandles,
+    node: &Node,
+) -> Result<BTreeSet<NodeId>, Failure> {
     let status = node.quick_status().await?;
     let (peers, _) = node.peers().await?;
     let is_open = |id: &NodeId| peers.iter().any(|peer| peer.node == *id && peer.open);
     let admitted = status.members.iter().filter(|member| member.state == State::Mirror);
     let mut mirrors: BTreeSet<NodeId> = admitted.map(|it| it.node).filter(is_open).collect();
-    let (Some(mirror), Some(founding)) = (&hosted.mirror, status.founding) else {
+    let (Some(mirror), Some(founding)) = (&handles.mirror, status.founding) else {
         return Ok(mirrors);
     };
     let store = founding.store();
@@ -150,7 +156,7 @@ pub(crate) async fn mirrors_of(hosted: &Hosted, node: &Node) -> Result<BTreeSet<
 
 /// Adds the blobs and the secondary stores to the document of a mirror in use.
 pub(super) async fn annotate(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     mirror: &Mirror,
     doc: &mut SideDoc,
 ) -> Result<(), Failure> {
@@ -165,7 +171,7 @@ pub(super) async fn annotate(
     let all_blobs = mirror.blobs();
     let blobs = |store: Hash| all_blobs.get(&(store, id)).map(blobs_doc);
     doc.blobs = main.and_then(blobs);
-    for kept in hosted.stores.as_ref().map_or_default(Stores::kept) {
+    for kept in handles.stores.as_ref().map_or_default(Stores::kept) {
         let (name, store) = (kept.declared.name, kept.declared.founding.store());
         if !selection.contains(&store) {
             doc.other_stores.push(name);
@@ -184,7 +190,7 @@ pub(super) async fn annotate(
             (Ok(opened), None) => {
                 // A replica that is still empty does not know whether its store is encrypted.
                 opened.node.quick_status().await?.node.held > 0
-                    && hosted.node.withholds(&opened.node, id, &selection).await?
+                    && handles.node.withholds(&opened.node, id, &selection).await?
             }
             _ => false,
         };

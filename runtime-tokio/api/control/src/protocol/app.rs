@@ -7,7 +7,7 @@ mod status;
 
 pub use node::{NodeChange, NodeDoc};
 pub use reply::{AppAnswer, OwnerDoc, RestoreDoc, TransferDoc};
-pub use request::AppAsk;
+pub use request::AppRequest;
 pub use status::{
     AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, LossDoc, RingDoc, ShareDoc, StopDoc, StopState,
 };

@@ -12,7 +12,7 @@ use super::tagged::tagged;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
-pub enum BackupAsk {
+pub enum BackupRequest {
     /// Streams the contents of a backup. The caller stores them, using its own permissions and
     /// credentials.
     Export,
@@ -39,23 +39,21 @@ pub enum BackupAsk {
     ExportDatabase { app: Name, database: Option<Name>, id: Option<String> },
 }
 
-impl BackupAsk {
+impl BackupRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            BackupAsk::Status
-            | BackupAsk::CheckRestore { .. }
-            | BackupAsk::Hold { .. }
-            | BackupAsk::ListSnapshots { .. } => read(),
-            BackupAsk::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
-            BackupAsk::ExportDatabase { app, .. } => {
-                read().audited("export database", app.as_str())
-            }
+            Self::Status
+            | Self::CheckRestore { .. }
+            | Self::Hold { .. }
+            | Self::ListSnapshots { .. } => read(),
+            Self::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
+            Self::ExportDatabase { app, .. } => read().audited("export database", app.as_str()),
             // An export changes nothing, but is audited because it discloses all data.
-            BackupAsk::Export | BackupAsk::ExportWithSecrets => read().audited("export backup", ""),
-            BackupAsk::Record(_) => change(),
-            BackupAsk::Run => change().audited("run scheduled backup", ""),
-            BackupAsk::Restore { options, .. } => change().audited(
+            Self::Export | Self::ExportWithSecrets => read().audited("export backup", ""),
+            Self::Record(_) => change(),
+            Self::Run => change().audited("run scheduled backup", ""),
+            Self::Restore { options, .. } => change().audited(
                 "restore backup",
                 &match &options.scope {
                     RestoreScope::All => String::new(),

@@ -18,17 +18,17 @@ mod status;
 mod txn;
 
 pub use quorate_etcd_admin::incomplete::{HEADLINE as INCOMPLETE, Step as ImportStep};
-pub use status::{ClusterDoc, LocalStateDoc, SeatDoc, SeatedDoc, TimingDoc};
+pub use status::{ClusterDoc, ClusterMemberDoc, LocalStateDoc, MemberRoleDoc, TimingDoc};
 pub use txn::{CompareDoc, OpDoc, RelationDoc, SubjectDoc, TxnDoc};
 
 /// A request about the cluster or its registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Ask {
+pub enum ClusterRequest {
     Init,
     Add {
         node: String,
-        seat: SeatDoc,
+        seat: MemberRoleDoc,
     },
     Remove {
         node: String,
@@ -209,65 +209,67 @@ fn of_txn(txn: &TxnDoc) -> Properties<'_> {
     Properties { registry_changes: changes.collect(), ..change() }.audited_if_reserved()
 }
 
-impl Ask {
+impl ClusterRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn declaration(&self) -> (Properties<'_>, Support) {
         match self {
-            Ask::Status
-            | Ask::Get { .. }
-            | Ask::List { .. }
-            | Ask::Watch { .. }
-            | Ask::Name { .. }
-            | Ask::WaitLeader { .. } => (read(), ANY_REGISTRY),
-            Ask::Range { .. } | Ask::WatchRange { .. } => (read(), NO_RANGES),
-            Ask::Limits(limits) if *limits == LimitsDoc::default() => (read(), USE_ETCD),
-            Ask::Limits(_) => (change().audited("set registry limits", ""), USE_ETCD),
-            Ask::Compact { revision } => {
+            Self::Status
+            | Self::Get { .. }
+            | Self::List { .. }
+            | Self::Watch { .. }
+            | Self::Name { .. }
+            | Self::WaitLeader { .. } => (read(), ANY_REGISTRY),
+            Self::Range { .. } | Self::WatchRange { .. } => (read(), NO_RANGES),
+            Self::Limits(limits) if *limits == LimitsDoc::default() => (read(), USE_ETCD),
+            Self::Limits(_) => (change().audited("set registry limits", ""), USE_ETCD),
+            Self::Compact { revision } => {
                 (change().audited_frequent("compact registry", revision.to_string()), USE_ETCD)
             }
             // Ranges, imports and leases never touch a reserved key.
-            Ask::DeleteRange { .. } => (change(), NO_RANGES),
-            Ask::GrantId { .. } | Ask::Import { .. } => (change(), NO_IMPORTS),
-            Ask::Grant { .. } | Ask::KeepAlive { .. } => (change(), ANY_REGISTRY),
-            Ask::MarkImport { step, .. } => {
+            Self::DeleteRange { .. } => (change(), NO_RANGES),
+            Self::GrantId { .. } | Self::Import { .. } => (change(), NO_IMPORTS),
+            Self::Grant { .. } | Self::KeepAlive { .. } => (change(), ANY_REGISTRY),
+            Self::MarkImport { step, .. } => {
                 (change().audited("import from etcd", &format!("{step:?}")), NO_IMPORTS)
             }
-            Ask::RequireLogins { .. } => {
+            Self::RequireLogins { .. } => {
                 (change().audited("enable etcd authentication", "for an import"), NO_IMPORTS)
             }
-            Ask::RevokeChosen => (change().audited("revoke imported leases", ""), NO_IMPORTS),
-            Ask::InitAbove { .. } => {
+            Self::RevokeChosen => (change().audited("revoke imported leases", ""), NO_IMPORTS),
+            Self::InitAbove { .. } => {
                 (change().audited("make cluster", "for an import"), NO_MEMBERS)
             }
-            Ask::Init => (change().audited("make cluster", ""), NO_MEMBERS),
-            Ask::Add { node, .. } => (change().audited("add to cluster", node), NO_MEMBERS),
-            Ask::Remove { node } => {
+            Self::Init => (change().audited("make cluster", ""), NO_MEMBERS),
+            Self::Add { node, .. } => (change().audited("add to cluster", node), NO_MEMBERS),
+            Self::Remove { node } => {
                 let question = Confirmation::AboutId("Remove {} from the cluster?", node);
                 (change().audited("remove from cluster", node).confirmed(question), ANY_REGISTRY)
             }
-            Ask::Promote { node } => (change().audited("promote in cluster", node), NO_MEMBERS),
-            Ask::TransferLeader { to } => {
+            Self::Promote { node } => (change().audited("promote in cluster", node), NO_MEMBERS),
+            Self::TransferLeader { to } => {
                 let to = to.as_deref().unwrap_or_default();
                 (change().audited("transfer cluster leadership", to), USE_ETCD)
             }
-            Ask::Dissolve => {
+            Self::Dissolve => {
                 (change().audited("dissolve cluster", "").confirmed(CONFIRM_DISSOLVE), USE_ETCD)
             }
-            Ask::Recover { without } => (of_recovery(without), USE_ETCD),
-            Ask::Put { key, .. } | Ask::Cas { key, .. } => {
+            Self::Recover { without } => (of_recovery(without), USE_ETCD),
+            Self::Put { key, .. } | Self::Cas { key, .. } => {
                 (change().of_key(key, KeyChange::Set), ANY_REGISTRY)
             }
-            Ask::Delete { key, .. } => {
+            Self::Delete { key, .. } => {
                 (change().of_key(key, KeyChange::Clear).audited_if_reserved(), ANY_REGISTRY)
             }
-            Ask::Txn(txn) => (of_txn(txn), if txn.is_nested() { NO_NESTING } else { ANY_REGISTRY }),
-            Ask::Revoke { lease } => {
+            Self::Txn(txn) => {
+                (of_txn(txn), if txn.is_nested() { NO_NESTING } else { ANY_REGISTRY })
+            }
+            Self::Revoke { lease } => {
                 (change().audited_frequent("revoke lease", lease.to_string()), ANY_REGISTRY)
             }
-            Ask::Campaign { name, .. } => of_lock("campaign for name", name, KeyChange::Set),
-            Ask::Release { name, .. } => of_lock("release name", name, KeyChange::Clear),
-            Ask::Withdraw { name, .. } => of_lock("withdraw from name", name, KeyChange::Clear),
-            Ask::StepDown { name, .. } => of_lock("step down from name", name, KeyChange::Clear),
+            Self::Campaign { name, .. } => of_lock("campaign for name", name, KeyChange::Set),
+            Self::Release { name, .. } => of_lock("release name", name, KeyChange::Clear),
+            Self::Withdraw { name, .. } => of_lock("withdraw from name", name, KeyChange::Clear),
+            Self::StepDown { name, .. } => of_lock("step down from name", name, KeyChange::Clear),
         }
     }
 
@@ -289,11 +291,11 @@ impl Ask {
     pub fn streams(&self) -> bool {
         matches!(
             self,
-            Ask::List { .. }
-                | Ask::Watch { .. }
-                | Ask::Range { .. }
-                | Ask::DeleteRange { .. }
-                | Ask::WatchRange { .. }
+            Self::List { .. }
+                | Self::Watch { .. }
+                | Self::Range { .. }
+                | Self::DeleteRange { .. }
+                | Self::WatchRange { .. }
         )
     }
 }
@@ -374,7 +376,7 @@ tagged! { "answer", JsonSchema
         /// A node is now a cluster member with the given role.
         Seated {
             node: String,
-            seat: SeatDoc,
+            seat: MemberRoleDoc,
         },
         /// A node was removed from the cluster.
         Unseated {
@@ -605,8 +607,12 @@ mod tests {
             previous: Some(7),
             fence: Some(FenceDoc { name: Blob::from(&b"jobs"[..]), token: 3 }),
         };
-        let operation =
-            Ask::Put { key: Blob::from(&b"\xff"[..]), value: Blob::default(), lease: None, given };
+        let operation = ClusterRequest::Put {
+            key: Blob::from(&b"\xff"[..]),
+            value: Blob::default(),
+            lease: None,
+            given,
+        };
         let request = Request::Cluster { timeout_ms: 5_000, ask: Box::new(operation) };
         let line = serde_json::to_string(&request).unwrap();
         let read: Request = serde_json::from_str(&line).unwrap();

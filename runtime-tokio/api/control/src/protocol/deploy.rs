@@ -55,7 +55,7 @@ pub struct ProjectDoc {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
-pub enum ServiceAsk {
+pub enum StackServiceRequest {
     /// Returns the last lines of its output, from `node` if given.
     Logs { lines: u64, node: Option<String>, follow: bool },
     /// Runs a command in its container, or a shell if `run` is empty.

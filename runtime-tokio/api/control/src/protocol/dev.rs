@@ -11,7 +11,8 @@ use super::properties::{Properties, change, read};
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "action", content = "node", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
-pub enum DevAsk {
+#[schemars(rename = "DevAsk")]
+pub enum DevRequest {
     Status,
     Kill(String),
     Start(String),
@@ -23,18 +24,18 @@ pub enum DevAsk {
     Stop,
 }
 
-impl DevAsk {
+impl DevRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         let action = match self {
-            DevAsk::Status => return read(),
-            DevAsk::Kill(_) => "kill node",
-            DevAsk::Start(_) => "start node",
-            DevAsk::Pause(_) => "pause node",
-            DevAsk::Resume(_) => "resume node",
-            DevAsk::Partition(_) => "partition node",
-            DevAsk::Heal => "heal nodes",
-            DevAsk::Stop => "stop nodes",
+            Self::Status => return read(),
+            Self::Kill(_) => "kill node",
+            Self::Start(_) => "start node",
+            Self::Pause(_) => "pause node",
+            Self::Resume(_) => "resume node",
+            Self::Partition(_) => "partition node",
+            Self::Heal => "heal nodes",
+            Self::Stop => "stop nodes",
         };
         change().audited(action, self.node().unwrap_or_default())
     }
@@ -43,12 +44,12 @@ impl DevAsk {
     #[must_use]
     pub fn node(&self) -> Option<&str> {
         match self {
-            DevAsk::Status | DevAsk::Heal | DevAsk::Stop => None,
-            DevAsk::Kill(node)
-            | DevAsk::Start(node)
-            | DevAsk::Pause(node)
-            | DevAsk::Resume(node)
-            | DevAsk::Partition(node) => Some(node),
+            Self::Status | Self::Heal | Self::Stop => None,
+            Self::Kill(node)
+            | Self::Start(node)
+            | Self::Pause(node)
+            | Self::Resume(node)
+            | Self::Partition(node) => Some(node),
         }
     }
 }

@@ -11,7 +11,7 @@ use super::tagged::tagged;
 /// A pub/sub request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum EventAsk {
+pub enum EventRequest {
     /// Publishes an event to the subscribers of a subject.
     Publish {
         subject: Subject,
@@ -29,12 +29,12 @@ pub enum EventAsk {
     },
 }
 
-impl EventAsk {
+impl EventRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            EventAsk::Listen { .. } => read(),
-            EventAsk::Publish { .. } => change(),
+            Self::Listen { .. } => read(),
+            Self::Publish { .. } => change(),
         }
     }
 }

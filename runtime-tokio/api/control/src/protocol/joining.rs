@@ -11,7 +11,7 @@ use super::tagged::tagged;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum JoinTokenAsk {
+pub enum JoinTokenRequest {
     Create {
         lifetime_ms: u64,
         role: JoinRole,
@@ -23,14 +23,14 @@ pub enum JoinTokenAsk {
     },
 }
 
-impl JoinTokenAsk {
+impl JoinTokenRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            JoinTokenAsk::List => read(),
+            Self::List => read(),
             // As for an access token, the handler audits it with its id.
-            JoinTokenAsk::Create { .. } => store_write(),
-            JoinTokenAsk::Revoke { id } => {
+            Self::Create { .. } => store_write(),
+            Self::Revoke { id } => {
                 // The caller may have given the whole token.
                 store_write().audited("revoke join token", if id.len() <= 8 { id } else { "" })
             }

@@ -13,7 +13,7 @@ use super::tagged::tagged;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
-pub enum KeyAsk {
+pub enum KeyRequest {
     Status,
     Rotate {
         /// How long peers still accept the old key.
@@ -34,25 +34,25 @@ pub enum KeyAsk {
     },
 }
 
-impl KeyAsk {
+impl KeyRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            KeyAsk::Status => read(),
-            KeyAsk::Rotate { .. } => change().audited("rotate node key", ""),
-            KeyAsk::Revoke { node, .. } => {
+            Self::Status => read(),
+            Self::Rotate { .. } => change().audited("rotate node key", ""),
+            Self::Revoke { node, .. } => {
                 let question =
                     "Revoke the key of {}? It cannot connect or write until a new key is approved.";
                 store_write()
                     .audited("revoke node key", node)
                     .confirmed(Confirmation::AboutId(question, node))
             }
-            KeyAsk::Approve { request } => {
+            Self::Approve { request } => {
                 let chain = quorate_runtime_tokio::keys::from_request(request);
                 let node = chain.map_or_default(|chain| chain.node().to_string());
                 store_write().audited("approve node key", &node)
             }
-            KeyAsk::Forget { node } => change().audited("forget peer key", node),
+            Self::Forget { node } => change().audited("forget peer key", node),
         }
     }
 }

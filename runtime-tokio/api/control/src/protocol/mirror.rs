@@ -12,7 +12,7 @@ use super::tagged::tagged;
 /// prefix.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum MirrorAsk {
+pub enum MirrorRequest {
     /// Returns this mirror's overall status, or the status of one owner or one store.
     Status {
         owner: Option<String>,
@@ -79,32 +79,30 @@ pub enum MirrorAsk {
     },
 }
 
-impl MirrorAsk {
+impl MirrorRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            MirrorAsk::Status { .. }
-            | MirrorAsk::Tokens
-            | MirrorAsk::List
-            | MirrorAsk::Audit { .. }
-            | MirrorAsk::Plan { .. }
-            | MirrorAsk::History => read(),
-            MirrorAsk::Renew { .. } => change(),
-            MirrorAsk::Backup { .. } => change().audited("back up mirror", ""),
-            MirrorAsk::Trust { node, trusted: true, .. } => change().audited("trust owner", node),
-            MirrorAsk::Trust { node, trusted: false, .. } => {
-                change().audited("distrust owner", node)
-            }
-            MirrorAsk::Token { node, .. } => change().audited("give mirror token", node),
-            MirrorAsk::TakeBack { node } => change().audited("take mirror tokens back", node),
+            Self::Status { .. }
+            | Self::Tokens
+            | Self::List
+            | Self::Audit { .. }
+            | Self::Plan { .. }
+            | Self::History => read(),
+            Self::Renew { .. } => change(),
+            Self::Backup { .. } => change().audited("back up mirror", ""),
+            Self::Trust { node, trusted: true, .. } => change().audited("trust owner", node),
+            Self::Trust { node, trusted: false, .. } => change().audited("distrust owner", node),
+            Self::Token { node, .. } => change().audited("give mirror token", node),
+            Self::TakeBack { node } => change().audited("take mirror tokens back", node),
             // The caller may have given a mirror token instead of an address.
-            MirrorAsk::Use { mirror, .. } => {
+            Self::Use { mirror, .. } => {
                 change().audited("use mirror", mirror.split_once('@').map_or("", |(id, _)| id))
             }
-            MirrorAsk::Delete { store, .. } => change()
+            Self::Delete { store, .. } => change()
                 .audited("delete mirrored store", store)
                 .confirmed(Confirmation::AboutId("Delete the mirrored store {}?", store)),
-            MirrorAsk::Collect { .. } => change().audited("collect mirrored stores", "").confirmed(
+            Self::Collect { .. } => change().audited("collect mirrored stores", "").confirmed(
                 Confirmation::Question("Delete the stores that `quorate gc plan` shows?"),
             ),
         }

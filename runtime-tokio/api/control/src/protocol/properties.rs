@@ -122,14 +122,14 @@ pub(super) fn change<'a>() -> Properties<'a> {
 #[cfg(test)]
 mod tests {
     use crate::protocol::Request;
-    use crate::protocol::mirror::MirrorAsk;
-    use crate::protocol::token::TokenAsk;
+    use crate::protocol::mirror::MirrorRequest;
+    use crate::protocol::token::TokenRequest;
 
     #[test]
     fn the_audit_log_has_no_tickets_or_tokens() {
         let subject = |request: Request| request.properties().audit.unwrap().subject;
         let mirror = |mirror: &str| Request::Mirror {
-            ask: MirrorAsk::Use {
+            ask: MirrorRequest::Use {
                 mirror: mirror.into(),
                 priority: 0,
                 stores: Vec::new(),
@@ -137,7 +137,7 @@ mod tests {
                 plaintext: false,
             },
         };
-        let revoke = TokenAsk::Revoke { id: "qrt_1a2b3c4d_secret".into() };
+        let revoke = TokenRequest::Revoke { id: "qrt_1a2b3c4d_secret".into() };
         assert_eq!(subject(Request::Join { ticket: "quorate1secret".into() }), "");
         assert_eq!(subject(Request::Token { ask: revoke }), "1a2b3c4d");
         assert_eq!(subject(mirror("quorate-mirror1secret")), "");

@@ -13,7 +13,7 @@ use super::tagged::tagged;
 /// A request about rollouts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum RolloutAsk {
+pub enum RolloutRequest {
     /// Returns the rollout status. With `version`, also returns the nodes' reports for that
     /// version.
     Status {
@@ -46,22 +46,21 @@ pub enum RolloutAsk {
     },
 }
 
-impl RolloutAsk {
+impl RolloutRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            RolloutAsk::Status { .. }
-            | RolloutAsk::Watch
-            | RolloutAsk::Certificate { .. }
-            | RolloutAsk::Maintainers => read(),
-            RolloutAsk::Adopt { .. } => change().audited("adopt maintainers", ""),
-            RolloutAsk::Hold => change().audited("hold rollouts", ""),
-            RolloutAsk::Resume => change().audited("resume rollouts", ""),
-            RolloutAsk::Retry { version } => {
+            Self::Status { .. } | Self::Watch | Self::Certificate { .. } | Self::Maintainers => {
+                read()
+            }
+            Self::Adopt { .. } => change().audited("adopt maintainers", ""),
+            Self::Hold => change().audited("hold rollouts", ""),
+            Self::Resume => change().audited("resume rollouts", ""),
+            Self::Retry { version } => {
                 change().audited("retry rollout", version.as_deref().unwrap_or_default())
             }
-            RolloutAsk::Away { node, away: true } => change().audited("note as away", node),
-            RolloutAsk::Away { node, away: false } => change().audited("note as back", node),
+            Self::Away { node, away: true } => change().audited("note as away", node),
+            Self::Away { node, away: false } => change().audited("note as back", node),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::tagged::tagged;
 /// A service discovery request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ServiceAsk {
+pub enum ServiceRequest {
     /// Lists all services.
     List,
     /// Returns the service instances that match the filter.
@@ -33,14 +33,14 @@ pub enum ServiceAsk {
     Deregister { service: Name, id: String },
 }
 
-impl ServiceAsk {
+impl ServiceRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            ServiceAsk::List | ServiceAsk::Find { .. } | ServiceAsk::Watch { .. } => read(),
+            Self::List | Self::Find { .. } | Self::Watch { .. } => read(),
             // Registering again is the heartbeat of a service with a TTL.
-            ServiceAsk::Register { .. } => change(),
-            ServiceAsk::Deregister { service, id } => {
+            Self::Register { .. } => change(),
+            Self::Deregister { service, id } => {
                 change().audited_frequent("deregister service", format!("{service} {id}"))
             }
         }

@@ -7,7 +7,7 @@ use super::tagged::tagged;
 
 tagged! { "snapshot"
     #[serde(deny_unknown_fields)]
-    pub enum SnapshotAsk {
+    pub enum SnapshotRequest {
         /// Requests a snapshot, which is returned in parts.
         Save,
         /// Loads one part of a snapshot. The reply reports the progress.
@@ -17,12 +17,12 @@ tagged! { "snapshot"
     }
 }
 
-impl SnapshotAsk {
+impl SnapshotRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            SnapshotAsk::Save => read(),
-            SnapshotAsk::Load { .. } | SnapshotAsk::End => change(),
+            Self::Save => read(),
+            Self::Load { .. } | Self::End => change(),
         }
     }
 }

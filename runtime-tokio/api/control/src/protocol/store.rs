@@ -11,7 +11,7 @@ use super::tagged::tagged;
 
 tagged! { "store"
     #[serde(deny_unknown_fields)]
-    pub enum StoreAsk {
+    pub enum StoreRequest {
         Prune {
             dry_run: bool,
             absent_after_ms: Option<u64>,
@@ -36,17 +36,17 @@ tagged! { "store"
     }
 }
 
-impl StoreAsk {
+impl StoreRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            StoreAsk::Status | StoreAsk::Prune { dry_run: true, .. } => read(),
-            StoreAsk::List => read().online(),
-            StoreAsk::Prune { dry_run: false, .. } => store_write().audited("prune store", ""),
-            StoreAsk::Seal { .. } => store_write().audited("seal store", ""),
-            StoreAsk::RotateKey => store_write().audited("rotate key", ""),
-            StoreAsk::Create { name, .. } => store_write().online().audited("create store", name),
-            StoreAsk::Archive { name } => store_write().online().audited("archive store", name),
+            Self::Status | Self::Prune { dry_run: true, .. } => read(),
+            Self::List => read().online(),
+            Self::Prune { dry_run: false, .. } => store_write().audited("prune store", ""),
+            Self::Seal { .. } => store_write().audited("seal store", ""),
+            Self::RotateKey => store_write().audited("rotate key", ""),
+            Self::Create { name, .. } => store_write().online().audited("create store", name),
+            Self::Archive { name } => store_write().online().audited("archive store", name),
         }
     }
 }

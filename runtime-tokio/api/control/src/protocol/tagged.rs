@@ -191,14 +191,17 @@ mod tests {
 
     use super::*;
     use crate::protocol::cluster::{Answer, ChangeDoc};
-    use crate::protocol::store::StoreAsk;
+    use crate::protocol::store::StoreRequest;
     use crate::protocol::{Reply, Request};
 
     #[test]
     fn tags_are_read_at_any_position_and_nesting() {
         let line = json!({ "ask": { "dry_run": true, "store": "prune" }, "request": "store" });
         let request = read(line.to_string().as_bytes()).unwrap();
-        assert!(matches!(request, Request::Store { ask: StoreAsk::Prune { dry_run: true, .. } }));
+        assert!(matches!(
+            request,
+            Request::Store { ask: StoreRequest::Prune { dry_run: true, .. } }
+        ));
 
         let deleted = ChangeDoc::Deleted { revision: 7, key: b"k"[..].into() };
         let reply = Reply::Cluster(Answer::Change(deleted.clone()));

@@ -15,7 +15,7 @@ use super::tagged::tagged;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum TokenAsk {
+pub enum TokenRequest {
     Create {
         name: String,
         /// The key prefix that the token is restricted to.
@@ -43,19 +43,17 @@ pub enum TokenAsk {
     },
 }
 
-impl TokenAsk {
+impl TokenRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            TokenAsk::List => read(),
-            TokenAsk::Owner { replace: false } | TokenAsk::SignIn { .. } => read().online(),
-            TokenAsk::Owner { replace: true } => {
-                change().online().audited("replace token", "owner")
-            }
+            Self::List => read(),
+            Self::Owner { replace: false } | Self::SignIn { .. } => read().online(),
+            Self::Owner { replace: true } => change().online().audited("replace token", "owner"),
             // The handler writes the audit line itself, so that the line can include the new token's
             // id.
-            TokenAsk::Create { .. } => store_write(),
-            TokenAsk::Revoke { id } => {
+            Self::Create { .. } => store_write(),
+            Self::Revoke { id } => {
                 // The caller may have given the whole token.
                 let id = id.trim_start_matches("qrt_").split('_').next().unwrap_or_default();
                 store_write().audited("revoke token", id)

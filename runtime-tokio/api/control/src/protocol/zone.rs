@@ -12,7 +12,7 @@ use super::tagged::tagged;
 /// A request about zones.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ZoneAsk {
+pub enum ZoneRequest {
     /// Creates a zone ticket with which another cluster can become a standby zone for an
     /// application.
     Invite { name: Name },
@@ -41,17 +41,17 @@ pub enum ZoneAsk {
     },
 }
 
-impl ZoneAsk {
+impl ZoneRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
-            ZoneAsk::Status { .. } => read(),
-            ZoneAsk::Invite { name } => change().audited("invite zone", name.as_str()),
-            ZoneAsk::Follow { .. } => change().audited("follow zone", ""),
-            ZoneAsk::Witness { .. } => change().audited("witness zone", ""),
-            ZoneAsk::Part { name } => change().audited("part zones", name.as_str()),
-            ZoneAsk::Promote { yes: false, .. } => read().confirmed(Confirmation::Preview),
-            ZoneAsk::Promote { name, yes: true, .. } => {
+            Self::Status { .. } => read(),
+            Self::Invite { name } => change().audited("invite zone", name.as_str()),
+            Self::Follow { .. } => change().audited("follow zone", ""),
+            Self::Witness { .. } => change().audited("witness zone", ""),
+            Self::Part { name } => change().audited("part zones", name.as_str()),
+            Self::Promote { yes: false, .. } => read().confirmed(Confirmation::Preview),
+            Self::Promote { name, yes: true, .. } => {
                 change().audited("promote zone", name.as_str())
             }
         }

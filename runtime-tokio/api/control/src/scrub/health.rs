@@ -3,7 +3,7 @@
 use quorate_units::format_size;
 
 use crate::date::utc;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 use crate::protocol::scrub::{DamageDoc, DamageState, ScrubStatusDoc};
 use crate::scrub_state::Outcome;
@@ -12,8 +12,8 @@ const NAME: &str = "scrub";
 /// Maximum number of files that the check names.
 const MAX_NAMED: usize = 3;
 
-pub(crate) async fn examine(hosted: &Hosted, has_accepted_loss: bool) -> Option<CheckDoc> {
-    let scrubber = hosted.scrubber.as_ref()?;
+pub(crate) async fn examine(handles: &NodeHandles, has_accepted_loss: bool) -> Option<CheckDoc> {
+    let scrubber = handles.scrubber.as_ref()?;
     if has_accepted_loss {
         scrubber.recheck(Outcome::LossAccepted).await;
     }

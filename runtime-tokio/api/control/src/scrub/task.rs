@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::units::Units;
 use crate::audit;
 use crate::date::now_ms;
-use crate::handles::{Hosted, blocking};
+use crate::handles::{NodeHandles, blocking};
 use crate::protocol::properties::Audit;
 use crate::protocol::scrub::{DamageDoc, DamageState, PassDoc, ScrubReportDoc};
 use crate::scrub_state::{Outcome, Place, Request, Scrubber};
@@ -30,7 +30,7 @@ const REPORT_TIME: Duration = Duration::from_millis(200);
 const HASH_CHARS: usize = 10;
 
 struct Task {
-    hosted: Hosted,
+    handles: NodeHandles,
     scrubber: Scrubber,
     units: Units,
     /// The earliest time for the next background step.
@@ -45,14 +45,14 @@ struct Task {
 }
 
 /// Scrubs the node's files until a repair needs it to restart. Returns the damaged file.
-pub async fn serve(hosted: Hosted) -> String {
-    let scrubber = hosted.scrubber.clone().expect("a running node has a scrubber");
+pub async fn serve(handles: NodeHandles) -> String {
+    let scrubber = handles.scrubber.clone().expect("a running node has a scrubber");
     let mut inbox = scrubber.take_inbox().expect("one task serves the scrubber");
     let now = Instant::now();
     let delay = Duration::from_millis(scrubber.pace().map_or(0, |pace| pace.start_delay_ms()));
     let mut task = Task {
-        units: Units::of(&hosted),
-        hosted,
+        units: Units::of(&handles),
+        handles,
         scrubber,
         step_at: now + delay,
         upkeep_at: now,
@@ -112,7 +112,7 @@ impl Task {
 
     /// Takes over the damage that was found outside a pass.
     async fn upkeep(&mut self) {
-        let data = self.hosted.data.clone();
+        let data = self.handles.data.clone();
         let reports = blocking(move || {
             guard_state_files(&data);
             Ok(take_reports(&data))
@@ -273,7 +273,7 @@ impl Task {
         };
         let file: Vec<String> = file.split('/').map(shorten).collect();
         let subject = format!("{}: {problem}", file.join("/"));
-        audit::log(&self.hosted, Audit { action, subject, frequent: false }).await;
+        audit::log(&self.handles, Audit { action, subject, frequent: false }).await;
         self.save().await;
     }
 
@@ -285,6 +285,6 @@ impl Task {
     }
 
     fn name(&self, file: &Path) -> String {
-        file.strip_prefix(&self.hosted.data).unwrap_or(file).display().to_string()
+        file.strip_prefix(&self.handles.data).unwrap_or(file).display().to_string()
     }
 }

@@ -14,7 +14,7 @@ use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
 use super::journal;
 use crate::address;
 use crate::audit::files::Files;
-use crate::handles::{Hosted, blocking};
+use crate::handles::{NodeHandles, blocking};
 use crate::scrub_state::Place;
 use crate::volumes::{find_fault, folders};
 
@@ -27,7 +27,7 @@ const VOLUMES: &str = "volumes";
 const REPAIRS: &str = "repairs";
 
 pub(super) struct Units {
-    hosted: Hosted,
+    handles: NodeHandles,
     files: NodeFiles,
     journal: journal::Watcher,
     /// The id of the last damage that was taken over from the applications.
@@ -39,12 +39,12 @@ pub(super) struct Units {
 }
 
 impl Units {
-    pub(super) fn of(hosted: &Hosted) -> Units {
-        let (stores, mirror) = (hosted.stores.clone(), hosted.mirror.clone());
-        let mut files = NodeFiles::new(&hosted.data, hosted.node.clone(), stores, mirror);
-        hosted.rollout.iter().for_each(|rollout| files.include(rollout));
+    pub(super) fn of(handles: &NodeHandles) -> Units {
+        let (stores, mirror) = (handles.stores.clone(), handles.mirror.clone());
+        let mut files = NodeFiles::new(&handles.data, handles.node.clone(), stores, mirror);
+        handles.rollout.iter().for_each(|rollout| files.include(rollout));
         Units {
-            hosted: hosted.clone(),
+            handles: handles.clone(),
             files,
             journal: journal::Watcher::default(),
             app_damage_id: 0,
@@ -72,7 +72,7 @@ impl Units {
     /// Returns the damage that other parts of the node have found by themselves, and where to follow
     /// its repair.
     pub(super) async fn news(&mut self) -> (Vec<Finding>, Place) {
-        let mut findings = Vec::from_iter(self.journal.look(&self.hosted).await);
+        let mut findings = Vec::from_iter(self.journal.look(&self.handles).await);
         for damage in self.app_damage() {
             if damage.id > self.app_damage_id {
                 self.app_damage_id = damage.id;
@@ -91,10 +91,10 @@ impl Units {
     /// Verifies about `budget` bytes from `place` on, and repairs what it can.
     pub(super) async fn step(&mut self, place: &Place, budget: u64) -> io::Result<Step> {
         let Place { unit, cursor } = place;
-        let data = self.hosted.data.clone();
+        let data = self.handles.data.clone();
         match unit.as_str() {
             ADDRESS => {
-                let now = self.hosted.node.address().map(str::to_owned);
+                let now = self.handles.node.address().map(str::to_owned);
                 blocking(move || {
                     let mut step = Step::default();
                     if address::read(&data) != now {
@@ -112,7 +112,7 @@ impl Units {
                 .await
             }
             APPS => {
-                let Some(apps) = &self.hosted.apps else { return Ok(Step::default()) };
+                let Some(apps) = &self.handles.apps else { return Ok(Step::default()) };
                 // What it finds arrives as news.
                 let scrubbed = apps.scrub((cursor.item.clone(), cursor.offset)).await;
                 let next = scrubbed.next.map(|(item, offset)| Cursor { item, offset });
@@ -125,7 +125,7 @@ impl Units {
             }
             AUDIT => {
                 let day = cursor.offset;
-                let scrubber = self.hosted.scrubber.clone();
+                let scrubber = self.handles.scrubber.clone();
                 let files = Files::of(&data);
                 blocking(move || {
                     scrubber.iter().try_for_each(|it| files.report_losses(it))?;
@@ -133,15 +133,15 @@ impl Units {
                 })
                 .await
             }
-            JOURNAL => journal::step(&self.hosted, cursor, budget).await,
-            VOLUMES => check_volumes(&self.hosted).await,
+            JOURNAL => journal::step(&self.handles, cursor, budget).await,
+            VOLUMES => check_volumes(&self.handles).await,
             REPAIRS => {
-                let mut findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
+                let mut findings = Vec::from_iter(journal::unrepaired(&self.handles).await);
                 let damage = self.app_damage();
                 let open = damage.iter().filter(|it| !it.is_repaired && !it.is_abandoned);
                 // A node without a cluster has no applications.
                 let view =
-                    Registry::new(self.hosted.node.cluster()).heard().await.unwrap_or_default();
+                    Registry::new(self.handles.node.cluster()).heard().await.unwrap_or_default();
                 findings.extend(open.map(|it| app_finding(it, &view)));
                 Ok(Step { findings, ..Step::default() })
             }
@@ -151,18 +151,18 @@ impl Units {
 
     /// Returns whether `file` was last found damaged in an application that no longer needs it.
     pub(super) fn is_abandoned(&self, file: &str) -> bool {
-        let path = self.hosted.data.join(file);
+        let path = self.handles.data.join(file);
         self.app_damage().iter().rfind(|it| it.file == path).is_some_and(|it| it.is_abandoned)
     }
 
     fn app_damage(&self) -> Vec<Damage> {
-        self.hosted.apps.as_ref().map_or_default(Apps::damage)
+        self.handles.apps.as_ref().map_or_default(Apps::damage)
     }
 }
 
 /// A hung or failed volume may have served the pass from its cache.
-async fn check_volumes(hosted: &Hosted) -> io::Result<Step> {
-    let look = async || find_fault(&hosted.data, folders(hosted).await, false).await;
+async fn check_volumes(handles: &NodeHandles) -> io::Result<Step> {
+    let look = async || find_fault(&handles.data, folders(handles).await, false).await;
     // `doctor` reports a failure until the next pass, so check twice to ignore one slow write.
     match look().await.and(look().await) {
         Some(fault) => Err(io::Error::other(fault)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Store, visit_secondary};
-use crate::handles::{Hosted, blocking};
+use crate::handles::{NodeHandles, blocking};
 use crate::protocol::{Code, Failure};
 
 /// The wait for the disk from which it counts towards [`DISK_TIMEOUT`] during a report, and the pause
@@ -17,16 +17,16 @@ const SLOW_WAIT: Duration = Duration::from_millis(500);
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Fails if the node's disk hangs, since a report would wait for it.
-pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
-    if !hosted.running {
+pub async fn check_disk(handles: &NodeHandles) -> Result<(), Failure> {
+    if !handles.running {
         return Ok(());
     }
     // A mirror writes nothing to its own store.
     let of_mirror = async {
-        let Some(mirror) = &hosted.mirror else { return true };
+        let Some(mirror) = &handles.mirror else { return true };
         timeout(DISK_TIMEOUT, mirror.look(|_| ())).await.is_ok()
     };
-    if tokio::join!(hosted.node.is_disk_responsive(DISK_TIMEOUT), of_mirror) == (true, true) {
+    if tokio::join!(handles.node.is_disk_responsive(DISK_TIMEOUT), of_mirror) == (true, true) {
         return Ok(());
     }
     let message = format!(
@@ -38,10 +38,10 @@ pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
 }
 
 /// Fails if the blobs have a volume of their own, which hangs or fails.
-async fn check_volumes(hosted: &Hosted, stores: Vec<PathBuf>) -> Result<(), Failure> {
+async fn check_volumes(handles: &NodeHandles, stores: Vec<PathBuf>) -> Result<(), Failure> {
     // A probe that hangs occupies a thread, so there is only one.
     static PROBE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let data = hosted.data.clone();
+    let data = handles.data.clone();
     let probe = async {
         let guard = PROBE.lock().await;
         let write = move || {
@@ -68,49 +68,49 @@ async fn check_volumes(hosted: &Hosted, stores: Vec<PathBuf>) -> Result<(), Fail
         Ok(_) => return Ok(()),
         Err(_) => (Code::TimedOut, "hangs or is overloaded".to_owned()),
     };
-    let data = hosted.data.display();
+    let data = handles.data.display();
     let message = format!("the volume of `content` in {data} {what}: check the device");
     Err(Failure::new(code, message))
 }
 
 /// Like [`check_disk`], and also fails if a secondary store's disk or another volume hangs.
-pub async fn check_all_disks(hosted: &Hosted) -> Result<(), Failure> {
-    check_disk(hosted).await?;
-    if !hosted.running {
+pub async fn check_all_disks(handles: &NodeHandles) -> Result<(), Failure> {
+    check_disk(handles).await?;
+    if !handles.running {
         return Ok(());
     }
     let check =
-        |store: Store| async move { Ok((check_disk(&store.hosted).await, store.hosted.data)) };
+        |store: Store| async move { Ok((check_disk(&store.handles).await, store.handles.data)) };
     let mut stores = Vec::new();
-    for (name, visited) in visit_secondary(hosted, check).await? {
+    for (name, visited) in visit_secondary(handles, check).await? {
         // A store that is not open has a check of its own.
         let Ok((checked, data)) = visited else { continue };
         checked.map_err(|it| Failure::new(it.code, format!("store `{name}`: {}", it.message)))?;
         stores.push(data);
     }
-    check_volumes(hosted, stores).await
+    check_volumes(handles, stores).await
 }
 
 /// Returns the result of `report`, or fails once the disks have held it up for too long. A report makes
 /// dozens of queries, each of which waits for an fsync.
 pub async fn unless_disk_stalls<T>(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     report: impl Future<Output = T>,
 ) -> Result<T, Failure> {
-    check_all_disks(hosted).await?;
+    check_all_disks(handles).await?;
     tokio::select! {
         biased;
         report = report => Ok(report),
-        failure = stall(hosted) => Err(failure),
+        failure = stall(handles) => Err(failure),
     }
 }
 
-async fn stall(hosted: &Hosted) -> Failure {
+async fn stall(handles: &NodeHandles) -> Failure {
     let mut waited = Duration::ZERO;
     loop {
         sleep(SLOW_WAIT).await;
         let began = Instant::now();
-        if let Err(failure) = check_all_disks(hosted).await {
+        if let Err(failure) = check_all_disks(handles).await {
             return failure;
         }
         let took = began.elapsed();

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Store, visit_all, visit_secondary};
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::mirror::stores::mirrors_of;
 use crate::protocol::{Code, Failure};
 
@@ -31,17 +31,19 @@ struct Outcome {
 /// Syncs every secondary store with the peers in `synced`, the result for the main store. Clears
 /// `in_sync` for each peer that differs in any store. Fails if a store cannot be synced at all.
 pub(crate) async fn sync_secondary(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     synced: &mut [Synced],
     only: Option<NodeId>,
     limit: Duration,
 ) -> Result<(), Failure> {
-    let Some(stores) = hosted.stores.as_ref().filter(|_| !synced.is_empty()) else { return Ok(()) };
+    let Some(stores) = handles.stores.as_ref().filter(|_| !synced.is_empty()) else {
+        return Ok(());
+    };
     // Syncing the main store may just have delivered a new store declaration or member.
     stores.refresh().await;
     let connected: BTreeSet<NodeId> = synced.iter().map(|one| one.peer).collect();
-    let visit = |store| sync(hosted, store, &connected, only, limit);
-    for (name, outcome) in visit_secondary(hosted, visit).await? {
+    let visit = |store| sync(handles, store, &connected, only, limit);
+    for (name, outcome) in visit_secondary(handles, visit).await? {
         let Outcome { behind, is_stranded } =
             outcome.map_err(|why| not_synced(&name, why.code, &why.message))?;
         if is_stranded && only.is_none() {
@@ -59,7 +61,7 @@ pub(crate) async fn sync_secondary(
 /// Waits until `only`, or else any peer, has the blobs of every store. Returns the number that they
 /// do not fetch. Fails if they are still fetching at the end of `limit`.
 pub(crate) async fn sync_blobs(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     only: Option<NodeId>,
     limit: Duration,
 ) -> Result<usize, Failure> {
@@ -67,15 +69,15 @@ pub(crate) async fn sync_blobs(
         let members = store.other_members().await?;
         // A store without other members may still have a mirror.
         let is_private = members.is_empty() || only.is_some_and(|it| !members.contains(&it));
-        let (peers, _) = store.hosted.node.peers().await?;
+        let (peers, _) = store.handles.node.peers().await?;
         if is_private && !peers.iter().any(|it| it.open && only.is_none_or(|only| only == it.node))
         {
             return Ok(UncopiedBlobs::default());
         }
-        store.hosted.node.wait_for_blob_copies(only, limit).await.map_err(node_failure)
+        store.handles.node.wait_for_blob_copies(only, limit).await.map_err(node_failure)
     };
     let mut declined = 0;
-    for (name, uncopied) in visit_all(hosted, visit).await? {
+    for (name, uncopied) in visit_all(handles, visit).await? {
         let uncopied = uncopied.map_err(|why| not_synced(&name, why.code, &why.message))?;
         if uncopied.is_late {
             let why = format!(
@@ -94,14 +96,14 @@ fn not_synced(name: &str, code: Code, why: &str) -> Failure {
 }
 
 async fn sync(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     store: Store,
     connected: &BTreeSet<NodeId>,
     only: Option<NodeId>,
     limit: Duration,
 ) -> Result<Outcome, Failure> {
-    let (node, sharers) = (&store.hosted.node, store.other_members().await?);
-    let mirrors = &mirrors_of(hosted, node).await? & connected;
+    let (node, sharers) = (&store.handles.node, store.other_members().await?);
+    let mirrors = &mirrors_of(handles, node).await? & connected;
     if sharers.is_empty() && mirrors.is_empty() {
         return Ok(Outcome::default());
     }
@@ -132,8 +134,8 @@ async fn sync(
 
 /// Checks that other members have everything that this node has written to its secondary stores, and
 /// its blobs. A node closes its stores when it leaves, so these would be lost.
-pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
-    for (name, is_safe) in visit_secondary(hosted, is_handed_over).await? {
+pub(crate) async fn hand_over(handles: &NodeHandles) -> Result<(), Failure> {
+    for (name, is_safe) in visit_secondary(handles, is_handed_over).await? {
         // A store that cannot be opened has nothing to send.
         if matches!(is_safe, Ok(false)) {
             let message = format!(
@@ -144,7 +146,8 @@ pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
             return Err(Failure::refused(message));
         }
     }
-    let blobs = if hosted.running { sync_blobs(hosted, None, HANDOVER_TIMEOUT).await? } else { 0 };
+    let blobs =
+        if handles.running { sync_blobs(handles, None, HANDOVER_TIMEOUT).await? } else { 0 };
     if blobs > 0 {
         let message = format!(
             "this node has not left: no connected node has {blobs} of its blobs, which would be \
@@ -156,13 +159,13 @@ pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
 }
 
 async fn is_handed_over(store: Store) -> Result<bool, Failure> {
-    let node = &store.hosted.node;
+    let node = &store.handles.node;
     let members = node.quick_status().await?.members;
     let has_written = members.iter().any(|member| member.node == node.id() && member.height > 0);
     if !has_written || store.other_members().await?.is_empty() {
         return Ok(true);
     }
-    if !store.hosted.running {
+    if !store.handles.running {
         return Ok(false);
     }
     let synced = node.sync(None, HANDOVER_TIMEOUT).await?;

@@ -8,7 +8,7 @@ use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log, trust_repl
 
 use super::{Store, visit_all};
 use crate::failures::data_dir_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::Failure;
 
 /// Maximum time a suspect store may take to fetch entries from its connected peers.
@@ -16,15 +16,15 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Trusts the addressed store, and every secondary store that is not known to be incomplete.
 /// Returns the names of the incomplete stores, which remain suspect.
-pub(crate) async fn trust_disk(hosted: &Hosted) -> Result<Vec<String>, Failure> {
-    let mut visited = visit_all(hosted, trust).await?.into_iter();
+pub(crate) async fn trust_disk(handles: &NodeHandles) -> Result<Vec<String>, Failure> {
+    let mut visited = visit_all(handles, trust).await?.into_iter();
     visited.next().expect("the addressed store is visited first").1?;
     // A store that fails also remains suspect, and the subsequent checks report it.
     Ok(visited.filter(|(_, trusted)| matches!(trusted, Ok(false))).map(|(name, _)| name).collect())
 }
 
 async fn trust(store: Store) -> Result<bool, Failure> {
-    let Hosted { node, data, .. } = &store.hosted;
+    let NodeHandles { node, data, .. } = &store.handles;
     let declared = match store.declared {
         None => Declared::Addressed,
         Some(_) => {
@@ -47,12 +47,12 @@ async fn trust(store: Store) -> Result<bool, Failure> {
 
 /// Returns the progress of a store that is under the write fence, after a last sync.
 async fn recovery(store: &Store) -> Result<Option<Recovery>, Failure> {
-    let node = &store.hosted.node;
+    let node = &store.handles.node;
     let status = node.quick_status().await?;
     if !status.suspect || status.node.writable {
         return Ok(None);
     }
-    if store.hosted.running {
+    if store.handles.running {
         node.sync(None, CATCH_UP_TIMEOUT).await?;
     }
     let (peers, _) = node.peers().await?;

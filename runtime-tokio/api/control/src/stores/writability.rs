@@ -134,11 +134,11 @@ fn scope(error: &NodeError) -> Scope {
 impl Store {
     /// Returns whether this store currently accepts writes.
     pub async fn writability(&self) -> Result<Writability, Failure> {
-        let node = &self.hosted.node;
-        if let Some(why) = &self.hosted.closed {
+        let node = &self.handles.node;
+        if let Some(why) = &self.handles.closed {
             return Ok(Writability::ReadOnly(why.clone()));
         }
-        if self.hosted.joining.as_ref().is_some_and(|joining| joining.is_alone()) {
+        if self.handles.joining.as_ref().is_some_and(|joining| joining.is_alone()) {
             return Ok(Writability::Pending("this node has not joined its mesh yet".to_owned()));
         }
         if let Some(error) = node.write_refusal().await? {
@@ -163,7 +163,7 @@ impl Store {
 
     async fn explain(&self, error: NodeError) -> Result<Writability, Failure> {
         if matches!(error, NodeError::Write(WriteError::CatchingUp))
-            && self.hosted.node.was_suspect()
+            && self.handles.node.was_suspect()
         {
             let store = self.declared.as_ref().map(|store| format!("--store {} ", store.name));
             let why = format!(
@@ -175,15 +175,15 @@ impl Store {
             return Ok(Writability::Refused(Cause::Incomplete, why));
         }
         let scope = scope(&error);
-        let why = write_failure(&self.hosted, error).message;
-        let is_secondary = || home_of(&self.hosted.data).is_some();
+        let why = write_failure(&self.handles, error).message;
+        let is_secondary = || home_of(&self.handles.data).is_some();
         Ok(match scope {
             Scope::Mirror => Writability::ReadOnly(why),
             Scope::Request | Scope::Moment => Writability::Pending(why),
             // Every member briefly passes through this state when a store is created, which must
             // not take them all out of service.
             Scope::Store(Cause::NotAMember) if is_secondary() => {
-                let status = self.hosted.node.quick_status().await?;
+                let status = self.handles.node.quick_status().await?;
                 if status.forks.is_empty() {
                     let name = self.declared.as_ref().map_or("NAME", |store| &store.name);
                     Writability::Pending(format!(
@@ -212,8 +212,8 @@ impl Store {
                 "the store stopped within the last minute and was reopened: {error}"
             ));
         }
-        let data = self.hosted.data.display();
-        match disk(&self.hosted.data) {
+        let data = self.handles.data.display();
+        match disk(&self.handles.data) {
             Err(error) => Some(format!("{data}: {error}")),
             Ok(disk) if disk.is_read_only => {
                 Some(format!("the disk of {data} is read-only: repair it and restart the node"))

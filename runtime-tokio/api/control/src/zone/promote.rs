@@ -19,7 +19,7 @@ impl Zones<'_> {
     async fn check_secrets(&self, name: &Name) -> Result<(), Failure> {
         let failed = |error| self.failed(name, &error);
         let Some(app) = self.registry.heard_app(name).await.map_err(failed)? else { return Ok(()) };
-        let missing = secrets::missing(self.hosted, &app.definition, Read::Linearizable).await;
+        let missing = secrets::missing(self.handles, &app.definition, Read::Linearizable).await;
         missing.map_err(failed)?.map_or(Ok(()), |why| {
             Err(Failure::refused(format!(
                 "nothing was changed: `{name}` could not start here, because {why}"
@@ -30,10 +30,10 @@ impl Zones<'_> {
     /// The same holds if the only replica of this zone cannot be written.
     async fn check_volumes(&self, name: &Name) -> Result<(), Failure> {
         let view = self.registry.heard().await.map_err(|error| self.failed(name, &error))?;
-        let is_only = view.followed(name).map(|(node, _)| node).eq([self.hosted.node.id()]);
-        let Some(apps) = self.hosted.apps.as_ref().filter(|_| is_only) else { return Ok(()) };
+        let is_only = view.followed(name).map(|(node, _)| node).eq([self.handles.node.id()]);
+        let Some(apps) = self.handles.apps.as_ref().filter(|_| is_only) else { return Ok(()) };
         let folders = apps.data_directories(Some(name)).await;
-        match volumes::find_fault(&self.hosted.data, folders, false).await {
+        match volumes::find_fault(&self.handles.data, folders, false).await {
             Some(fault) => Err(Failure::storage(format!("nothing was changed, because {fault}"))),
             None => Ok(()),
         }
@@ -48,7 +48,7 @@ impl Zones<'_> {
         self.check_secrets(name).await?;
         self.check_volumes(name).await?;
         let promoted =
-            promote_zone(&self.hosted.node, self.hosted.apps.as_ref(), name, yes, lossless);
+            promote_zone(&self.handles.node, self.handles.apps.as_ref(), name, yes, lossless);
         let unfinished = |message: String| Failure::new(Code::TimedOut, message);
         Err(match promoted.await.map_err(|error| self.failed(name, &error))? {
             Outcome::Promoted => return self.done(name, "promoted").await,

@@ -14,7 +14,7 @@ use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::{Zone, ZoneId};
 
 use crate::date::{now_ms, utc};
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::protocol::CheckDoc;
 use crate::protocol::zone::{FollowedDoc, OtherDoc, WitnessDoc, ZoneDoc};
 
@@ -25,16 +25,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the `zones` check against this node's local replica of the registry. Returns `None` if no
 /// application has zones.
-pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    let view = Registry::new(hosted.node.cluster()).heard().await.ok()?;
+pub(crate) async fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    let view = Registry::new(handles.node.cluster()).heard().await.ok()?;
     let mut count = 0;
     let mut warnings =
-        Vec::from_iter(unreachable(hosted, &view).await.into_iter().map(|(_, why)| why));
+        Vec::from_iter(unreachable(handles, &view).await.into_iter().map(|(_, why)| why));
     for (name, app) in view.apps() {
         let Some(zone) = &app.zone else { continue };
         count += 1;
         warnings.extend(
-            document(hosted, &view, name, zone).warning.map(|text| format!("{name}: {text}")),
+            document(handles, &view, name, zone).warning.map(|text| format!("{name}: {text}")),
         );
     }
     if warnings.len() > MAX_LISTED {
@@ -52,8 +52,8 @@ pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
 }
 
 /// Describes the other zones that a primary cannot reach. A dead standby cannot report its own lag.
-pub(super) async fn unreachable(hosted: &Hosted, view: &View) -> Vec<(ZoneId, String)> {
-    let Some(streams) = hosted.joining.as_ref().map(|it| it.streams()) else { return Vec::new() };
+pub(super) async fn unreachable(handles: &NodeHandles, view: &View) -> Vec<(ZoneId, String)> {
+    let Some(streams) = handles.joining.as_ref().map(|it| it.streams()) else { return Vec::new() };
     let mut others = BTreeMap::new();
     for zone in view.apps().filter_map(|(_, app)| app.zone.as_ref()).filter(|zone| zone.runs()) {
         others
@@ -144,7 +144,7 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
 }
 
 /// Describes a setting in `zones` that is not in effect.
-fn settings_warning(hosted: &Hosted, settings: &ZoneSettings, zone: &Zone) -> Option<String> {
+fn settings_warning(handles: &NodeHandles, settings: &ZoneSettings, zone: &Zone) -> Option<String> {
     if zone.owns() && settings.needs_leases() && zone.witnessed().is_none() {
         return Some(
             "the partition policy is suspended until the other zones answer, so promoting one of them \
@@ -154,7 +154,7 @@ fn settings_warning(hosted: &Hosted, settings: &ZoneSettings, zone: &Zone) -> Op
     if settings.on_partition == Some(PartitionPolicy::Coordinated) && zone.third_site().is_none() {
         return Some("the policy `coordinated` acts as `fail-safe` until a third site runs `quorate zone witness`".to_owned());
     }
-    let events = hosted.events.as_ref().filter(|_| !settings.events.is_empty())?;
+    let events = handles.events.as_ref().filter(|_| !settings.events.is_empty())?;
     zone.peers().find_map(|(other, _)| {
         Some(format!(
             "no events arrive from zone {:.10}: {}",
@@ -165,8 +165,8 @@ fn settings_warning(hosted: &Hosted, settings: &ZoneSettings, zone: &Zone) -> Op
 }
 
 /// Builds an application's zone status.
-pub(super) fn document(hosted: &Hosted, view: &View, name: &Name, zone: &Zone) -> ZoneDoc {
-    let lease = hosted.apps.as_ref().and_then(|apps| apps.lease(name));
+pub(super) fn document(handles: &NodeHandles, view: &View, name: &Name, zone: &Zone) -> ZoneDoc {
+    let lease = handles.apps.as_ref().and_then(|apps| apps.lease(name));
     let settings = view.app(name).and_then(|app| app.definition.zones.clone()).unwrap_or_default();
     let on_partition = match zone.witnessed() {
         None => "autonomous",
@@ -189,7 +189,7 @@ pub(super) fn document(hosted: &Hosted, view: &View, name: &Name, zone: &Zone) -
         owner: zone.claim.zone.to_string(),
         epoch: zone.claim.epoch,
         warning: warning(view, name, zone, lease)
-            .or_else(|| settings_warning(hosted, &settings, zone)),
+            .or_else(|| settings_warning(handles, &settings, zone)),
         on_partition: on_partition.to_owned(),
         services: settings.services.iter().map(ToString::to_string).collect(),
         events: settings.events.iter().map(ToString::to_string).collect(),

@@ -25,7 +25,7 @@ use quorate_core::hash::Hash;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Front;
+use super::ApiState;
 use super::access::{Caller, invalid_token};
 use super::operation::Permission;
 use super::problem::Problem;
@@ -103,23 +103,23 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
 }
 
 pub(super) async fn sign_in(
-    front: Front,
+    api: ApiState,
     headers: HeaderMap,
 ) -> Result<Json<ConsoleToken>, Problem> {
     let code = headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
     let code = code.and_then(|it| it.strip_prefix("Bearer "));
-    let token = front.hosted.owner.as_ref().zip(code).and_then(|(owner, code)| owner.redeem(code));
+    let token = api.handles.owner.as_ref().zip(code).and_then(|(owner, code)| owner.redeem(code));
     let message = "this link has been used, or has expired: `quorate console` prints a new one";
     let token = token.ok_or_else(|| invalid_token(Failure::refused(message)))?;
     Ok(Json(ConsoleToken { token }))
 }
 
-pub(super) async fn session(front: Front, caller: Caller) -> Json<ConsoleSession> {
+pub(super) async fn session(api: ApiState, caller: Caller) -> Json<ConsoleSession> {
     Json(ConsoleSession {
         owner: caller.is_owner(),
         writes: caller.authorize(Permission::WriteAll, &[]).is_ok(),
         token: caller.token().map(|token| token.name.clone()),
-        dev: caller.is_owner() && quorate_control::dev::directory_of(&front.hosted.data).is_some(),
+        dev: caller.is_owner() && quorate_control::dev::directory_of(&api.handles.data).is_some(),
     })
 }
 

@@ -17,7 +17,7 @@ use quorate_runtime_tokio::node::stores::FIRST;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::Front;
+use crate::ApiState;
 use crate::access::Caller;
 use crate::problem::Problem;
 
@@ -77,12 +77,12 @@ struct ConsoleConflicts {
     keys: Option<Vec<Blob>>,
 }
 
-pub(crate) async fn read(front: Front, caller: Caller) -> Result<Json<ConsoleStatus>, Problem> {
+pub(crate) async fn read(api: ApiState, caller: Caller) -> Result<Json<ConsoleStatus>, Problem> {
     let check = |reply| if let Reply::Check(it) = reply { Some(it) } else { None };
     let peer = |reply| if let Reply::Peer(it) = reply { Some(*it) } else { None };
-    let checks = front.run_request(Request::Doctor { trust_disk: false }).await?;
-    let peers = front.run_request(Request::Peers).await?;
-    let overview = Overview::read(&front.hosted).await;
+    let checks = api.run_request(Request::Doctor { trust_disk: false }).await?;
+    let peers = api.run_request(Request::Peers).await?;
+    let overview = Overview::read(&api.handles).await;
     Ok(Json(ConsoleStatus {
         checks: checks.into_iter().filter_map(check).collect(),
         peers: peers.into_iter().filter_map(peer).collect(),
@@ -90,8 +90,8 @@ pub(crate) async fn read(front: Front, caller: Caller) -> Result<Json<ConsoleSta
         apps: apps(&overview),
         app_count: overview.apps.len(),
         moves: moves(&overview),
-        locks: locks(&front.hosted.node).await,
-        conflicts: all_conflicts(&front, &caller).await?,
+        locks: locks(&api.handles.node).await,
+        conflicts: all_conflicts(&api, &caller).await?,
     }))
 }
 
@@ -132,12 +132,12 @@ async fn locks(node: &Node) -> Option<Vec<ConsoleLock>> {
 }
 
 async fn all_conflicts(
-    front: &Front,
+    api: &ApiState,
     caller: &Caller,
 ) -> Result<BTreeMap<String, ConsoleConflicts>, Failure> {
-    let own = conflicts(&front.hosted.node, true).await?;
-    let mut all = BTreeMap::from([(front.store.clone(), own)]);
-    let opened = front.hosted.stores.as_ref().map(|it| it.opened().borrow().clone());
+    let own = conflicts(&api.handles.node, true).await?;
+    let mut all = BTreeMap::from([(api.store.clone(), own)]);
+    let opened = api.handles.stores.as_ref().map(|it| it.opened().borrow().clone());
     for (name, store) in opened.iter().flat_map(|it| it.iter()).filter(|(name, _)| *name != FIRST) {
         // A token is valid for only one store. A store that has just closed is left out.
         if let Ok(found) = conflicts(&store.node, caller.is_owner()).await {

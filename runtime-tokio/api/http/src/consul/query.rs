@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::filter;
-use crate::Front;
+use crate::ApiState;
 use crate::extract::QueryParams;
 use crate::half_close::Waiting;
 use crate::problem::Problem;
@@ -145,19 +145,19 @@ impl Parameters {
 /// A request for a part of the catalog.
 #[derive(Debug)]
 pub(super) struct Query {
-    pub(super) front: Front,
+    pub(super) api: ApiState,
     pub(super) parameters: Parameters,
     waiting: Waiting,
     leaderless: Leaderless,
 }
 
-impl FromRequestParts<Front> for Query {
+impl FromRequestParts<ApiState> for Query {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &Front) -> Result<Query, Problem> {
+    async fn from_request_parts(parts: &mut Parts, state: &ApiState) -> Result<Query, Problem> {
         let QueryParams(query) = QueryParams::<Pairs>::from_request_parts(parts, state).await?;
         Ok(Query {
-            front: state.clone(),
+            api: state.clone(),
             parameters: Parameters::read(query)?,
             waiting: parts.extensions.get().cloned().expect("the listener adds it"),
             leaderless: parts.extensions.get().cloned().expect("the router adds it"),
@@ -173,7 +173,7 @@ impl Query {
         render: impl Fn(&Catalog) -> Document,
     ) -> Result<Response, Problem> {
         let Parameters { index: seen, wait, consistent, .. } = self.parameters;
-        let mut catalog_rx = known(&self.front.hosted).await?;
+        let mut catalog_rx = known(&self.api.handles).await?;
         let until = Instant::now() + wait;
         let (index, mut document) = loop {
             let state = catalog_rx.borrow_and_update().as_ref().map(|catalog| {
@@ -214,7 +214,7 @@ impl Query {
         let mut list = List { prefix: SERVICES.into(), limit: PAGE, ..List::default() };
         let mut catalog = Catalog::default();
         loop {
-            let page = page(&self.front.hosted, list.clone(), ReadDoc::Linearizable).await?;
+            let page = page(&self.api.handles, list.clone(), ReadDoc::Linearizable).await?;
             for item in &page.items {
                 catalog.take(item.mod_revision, &item.key, Some(&item.value));
             }

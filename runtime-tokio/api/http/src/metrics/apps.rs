@@ -11,7 +11,7 @@ use quorate_core::apps::stack::health;
 
 use crate::access::Caller;
 use crate::operation::Permission;
-use crate::{Front, zones};
+use crate::{ApiState, zones};
 use quorate_control::exposition::Exposition;
 
 /// A metric's name, its help text, and the function that reads it.
@@ -149,8 +149,8 @@ const OF_ZONES: &[Metric<ZoneDoc, Option<f64>>] = &[
 
 /// Exports the metrics, with samples only for a caller who may read the status of applications:
 /// their names and placement are not public.
-pub(super) async fn export(out: &mut Exposition, state: &Front, caller: &Caller) {
-    let mut overview = Overview::read(&state.hosted).await;
+pub(super) async fn export(out: &mut Exposition, state: &ApiState, caller: &Caller) {
+    let mut overview = Overview::read(&state.handles).await;
     let may_read = caller.authorize(Permission::ReadAll, &[]).is_ok();
     let help =
         "Whether the metrics of applications are omitted because the scrape has no valid token";

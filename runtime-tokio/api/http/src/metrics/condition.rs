@@ -1,10 +1,10 @@
 //! The metrics of a cluster member's timing and repairs.
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
-    let Ok(condition) = state.hosted.node.cluster().condition().await else { return };
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
+    let Ok(condition) = state.handles.node.cluster().condition().await else { return };
     out.gauge("quorate_cluster_election_timeout_seconds", "The current election timeout");
     out.sample(&[], condition.election_timeout_us as f64 / 1e6);
     out.gauge(

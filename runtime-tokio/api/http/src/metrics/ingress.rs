@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_control::exposition::Exposition;
 
-use crate::Front;
+use crate::ApiState;
 
-pub(super) fn export(out: &mut Exposition, state: &Front, names_apps: bool) {
-    let traffic = state.hosted.instances.as_ref().map_or_default(|it| it.traffic.clone());
+pub(super) fn export(out: &mut Exposition, state: &ApiState, names_apps: bool) {
+    let traffic = state.handles.instances.as_ref().map_or_default(|it| it.traffic.clone());
     out.gauge("quorate_ingress_connections", "Open connections of the ingress's clients");
     out.sample(&[], traffic.connections.load(Relaxed));
     out.counter(

@@ -1,13 +1,13 @@
 //! The metrics of a mirror, and of the mirrors that host this node's store.
 
 use quorate_control::protocol::mirror::{
-    BucketDoc, GoneDoc, MirrorAnswer, MirrorAsk, MirrorDoc, SideDoc,
+    BucketDoc, GoneDoc, MirrorAnswer, MirrorDoc, MirrorRequest, SideDoc,
 };
 use quorate_control::protocol::{Reply, Request};
 use quorate_core::mirror::Mirror;
 use quorate_core::mirror::accounting::Reason;
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
 type Gauge = (&'static str, &'static str, fn(&MirrorDoc) -> u64);
@@ -63,9 +63,9 @@ fn bucket(out: &mut Exposition, bucket: Option<&BucketDoc>) {
     out.optional(bucket.map(|it| it.damaged));
 }
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
     let used =
-        state.run_request(Request::Mirror { ask: MirrorAsk::List }).await.unwrap_or_default();
+        state.run_request(Request::Mirror { ask: MirrorRequest::List }).await.unwrap_or_default();
     let sides = used.iter().filter_map(|reply| match reply {
         Reply::Mirror(MirrorAnswer::Side(side)) => Some((&side.mirror, &**side)),
         _ => None,
@@ -78,7 +78,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     stores(out, sides.iter().map(|(_, side)| *side));
     out.counter("quorate_mirror_audit_failures_total", "Audits that the mirror has failed");
     out.each("peer", &sides, |side| side.audits.get("failed").copied().unwrap_or(0));
-    let status = Request::Mirror { ask: MirrorAsk::Status { owner: None, store: None } };
+    let status = Request::Mirror { ask: MirrorRequest::Status { owner: None, store: None } };
     let status = state.run_request(status).await.unwrap_or_default();
     let totals = status.iter().find_map(|reply| match reply {
         Reply::Mirror(MirrorAnswer::Status(totals)) => Some(&**totals),
@@ -89,7 +89,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         out.optional(totals.map(read));
     }
     bucket(out, totals.and_then(|totals| totals.bucket.as_ref()));
-    let hosting = match &state.hosted.mirror {
+    let hosting = match &state.handles.mirror {
         Some(mirror) => mirror.look(leased_bytes_and_collections).await.ok().flatten(),
         None => None,
     };
@@ -122,6 +122,6 @@ fn is_raised(reply: &Reply) -> bool {
 
 /// Returns `None` if the node is not a mirror.
 fn leased_bytes_and_collections(mirror: &Mirror) -> Option<(u64, u64)> {
-    let leased = mirror.books()?.stores().filter(|(_, store)| store.is_leased());
+    let leased = mirror.accounting()?.stores().filter(|(_, store)| store.is_leased());
     Some((leased.map(|(_, store)| store.bytes).sum(), mirror.collections()))
 }

@@ -3,12 +3,12 @@
 use quorate_control::mounts;
 use quorate_control::stores::{Store, visit_all};
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
-    let count = |store: Store| std::future::ready(Ok(mounts::list(&store.hosted.data).len()));
-    let mut stores = visit_all(&state.hosted, count).await.unwrap_or_default();
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
+    let count = |store: Store| std::future::ready(Ok(mounts::list(&store.handles.data).len()));
+    let mut stores = visit_all(&state.handles, count).await.unwrap_or_default();
     stores.retain(|(_, count)| matches!(count, Ok(1..)));
     if !stores.is_empty() {
         out.gauge("quorate_mounts", "Directories on which the store is mounted");

@@ -1,10 +1,10 @@
 //! The metrics of nodes' keys.
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
-    let Ok(keys) = quorate_control::keys::status(&state.hosted).await else { return };
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
+    let Ok(keys) = quorate_control::keys::status(&state.handles).await else { return };
     out.gauge("quorate_key_rotations", "Times that this node has rotated its key");
     out.sample(&[], keys.own.rotations);
     out.gauge("quorate_keys_revoked", "Members whose key is revoked, with no new one approved");

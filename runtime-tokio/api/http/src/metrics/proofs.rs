@@ -2,13 +2,13 @@
 
 use quorate_control::stores::{Store, visit_all};
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
     let status =
-        |store: Store| std::future::ready(Ok(state.hosted.provers.status(&store.hosted.data)));
-    let stores = visit_all(&state.hosted, status).await.unwrap_or_default();
+        |store: Store| std::future::ready(Ok(state.handles.provers.status(&store.handles.data)));
+    let stores = visit_all(&state.handles, status).await.unwrap_or_default();
     let trees: Vec<_> =
         stores.into_iter().filter_map(|(name, it)| Some((name, it.ok()??))).collect();
     if trees.is_empty() {

@@ -7,7 +7,7 @@ use quorate_core::store::Refusal;
 use quorate_runtime_tokio::net::link::CloseReason;
 use quorate_runtime_tokio::node::status::Status;
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
 /// A store's name, status and counters.
@@ -42,7 +42,7 @@ const VERIFICATIONS: &[Series<StoreState>] = &[
     }),
 ];
 
-pub(super) async fn export(out: &mut Exposition, state: &Front, stores: &[StoreState]) {
+pub(super) async fn export(out: &mut Exposition, state: &ApiState, stores: &[StoreState]) {
     of_stores(out, stores);
     // Only the main store has a cluster. The others have links to the same peers.
     let main = stores.first().map_or_default(|(.., counters)| *counters);
@@ -61,7 +61,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front, stores: &[StoreS
     throttling(out, state);
     let help = "Blob parts that may be requested from the peer at once";
     out.gauge("quorate_peer_blob_window", help);
-    for (peer, window) in state.hosted.node.blob_windows().await.unwrap_or_default() {
+    for (peer, window) in state.handles.node.blob_windows().await.unwrap_or_default() {
         out.sample(&[("peer", &peer.to_string())], window);
     }
 }
@@ -105,8 +105,8 @@ fn of_stores(out: &mut Exposition, stores: &[StoreState]) {
     }
 }
 
-fn throttling(out: &mut Exposition, state: &Front) {
-    let flow = state.hosted.node.flow_metrics();
+fn throttling(out: &mut Exposition, state: &ApiState) {
+    let flow = state.handles.node.flow_metrics();
     out.gauge("quorate_stream_window_bytes", "Total size of the streams' receive windows")
         .sample(&[], flow.window_bytes);
     out.gauge("quorate_stream_window_max_bytes", "Size of the largest receive window")

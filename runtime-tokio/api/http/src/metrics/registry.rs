@@ -1,10 +1,10 @@
 //! The metrics of the registry's quota and history, from feature level 3, and of etcd clients.
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
-    if let Ok(Some(usage)) = state.hosted.node.cluster().usage().await {
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
+    if let Ok(Some(usage)) = state.handles.node.cluster().usage().await {
         for (name, help, value) in [
             (
                 "quorate_cluster_quota_bytes",
@@ -25,14 +25,14 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
             out.gauge(name, help).sample(&[], value);
         }
     }
-    if let Some(external) = state.hosted.node.cluster().external() {
+    if let Some(external) = state.handles.node.cluster().external() {
         out.counter(
             "quorate_registry_reconnects_total",
             "Connections to the external etcd cluster that were given up",
         )
         .sample(&[], external.report.reconnects);
     }
-    if let Some(etcd) = state.hosted.etcd.report() {
+    if let Some(etcd) = state.handles.etcd.report() {
         out.gauge("quorate_etcd_connections", "Open connections of etcd clients")
             .sample(&[], etcd.connections);
         out.gauge("quorate_etcd_watches", "Active watches of etcd clients")

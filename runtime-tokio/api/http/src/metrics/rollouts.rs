@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk, RolloutDoc};
+use quorate_control::protocol::rollout::{RolloutAnswer, RolloutDoc, RolloutRequest};
 use quorate_control::protocol::{Reply, Request};
 use quorate_core::quorum::Quorum;
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
 type Gauge = (&'static str, &'static str, fn(&RolloutDoc) -> usize);
@@ -32,8 +32,8 @@ const GAUGES: &[Gauge] = &[
     ("quorate_rollout_held", "Whether rollouts are paused on this node", |it| usize::from(it.held)),
 ];
 
-pub(super) async fn export(out: &mut Exposition, state: &Front) {
-    let request = Request::Rollout { ask: RolloutAsk::Status { version: None } };
+pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
+    let request = Request::Rollout { ask: RolloutRequest::Status { version: None } };
     let status = match state.run_request(request).await.unwrap_or_default().pop() {
         Some(Reply::Rollout(RolloutAnswer::Standing(status))) => Some(status),
         _ => None,
@@ -51,7 +51,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         out.sample(&[("reason", outcome)], count);
     }
     out.counter("quorate_rollout_quorum_checks_total", "Times that the votes were counted");
-    if let Some(rollout) = &state.hosted.rollout
+    if let Some(rollout) = &state.handles.rollout
         && let Ok(checks) = rollout.look(Quorum::quorum_checks).await
     {
         out.sample(&[], checks);

@@ -2,11 +2,11 @@
 
 use quorate_control::protocol::scrub::DamageState;
 
-use crate::Front;
+use crate::ApiState;
 use quorate_control::exposition::Exposition;
 
-pub(super) fn export(out: &mut Exposition, state: &Front) {
-    let status = state.hosted.scrubber.as_ref().map_or_default(|it| it.status());
+pub(super) fn export(out: &mut Exposition, state: &ApiState) {
+    let status = state.handles.scrubber.as_ref().map_or_default(|it| it.status());
     out.counter("quorate_scrub_bytes_total", "Bytes that the scrubber has verified");
     out.sample(&[], status.bytes);
     out.gauge("quorate_scrub_pass_bytes", "Bytes that the current background pass has verified");

@@ -2,12 +2,12 @@
 
 use quorate_control::exposition::Exposition;
 
-use crate::Front;
+use crate::ApiState;
 
-pub(super) fn export(out: &mut Exposition, state: &Front, names_apps: bool) {
+pub(super) fn export(out: &mut Exposition, state: &ApiState, names_apps: bool) {
     let mut latest = Vec::new();
     let mut of_services = Vec::new();
-    if let Some(apps) = state.hosted.apps.as_ref().filter(|_| names_apps) {
+    if let Some(apps) = state.handles.apps.as_ref().filter(|_| names_apps) {
         for app in apps.here().into_keys() {
             latest.extend(apps.usage(&app).pop().map(|it| (app.to_string(), it)));
             let services = apps.service_usage(&app).into_iter();

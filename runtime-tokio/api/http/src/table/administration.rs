@@ -1,8 +1,10 @@
 //! The routes of backups and join tokens.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, BackupStatusDoc, CreatedDoc};
-use quorate_control::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
+use quorate_control::protocol::backup::{BackupAnswer, BackupRequest, BackupStatusDoc, CreatedDoc};
+use quorate_control::protocol::joining::{
+    JoinRole, JoinTokenAnswer, JoinTokenDoc, JoinTokenRequest,
+};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 use serde::Deserialize;
 
@@ -42,7 +44,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["backup restore"]),
     get("/v1/backup/schedule", "backupSchedule", ReadAll)
         .summary("Get the backup schedule and the latest backup")
-        .sends(|_| Ok(Request::Backup { ask: BackupAsk::Status }))
+        .sends(|_| Ok(Request::Backup { ask: BackupRequest::Status }))
         .returns(of::<BackupStatusDoc>),
     post("/v1/backup/schedule", "runBackup", Owner)
         .summary("Run the scheduled backup now")
@@ -50,7 +52,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .returns(of::<CreatedDoc>),
     get("/v1/join-tokens", "listJoinTokens", Owner)
         .summary("List the join tokens")
-        .lists(|_| Ok(Request::JoinToken { ask: JoinTokenAsk::List }))
+        .lists(|_| Ok(Request::JoinToken { ask: JoinTokenRequest::List }))
         .returns(of::<JoinTokenDoc>)
         .cli(&["join-token list"]),
     post("/v1/join-tokens", "createJoinToken", Owner)
@@ -60,7 +62,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             let lifetime =
                 parse_duration(expires.as_deref().unwrap_or("1d")).map_err(Problem::usage)?;
             let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
-            Ok(Request::JoinToken { ask: JoinTokenAsk::Create { lifetime_ms, role } })
+            Ok(Request::JoinToken { ask: JoinTokenRequest::Create { lifetime_ms, role } })
         })
         .query(&[
             ("expires", "Time until the token expires, such as `30m`; `1d` by default"),
@@ -70,7 +72,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["join-token create"]),
     delete("/v1/join-tokens/{id}", "revokeJoinToken", Owner)
         .summary("Revoke a join token")
-        .sends(|it| Ok(Request::JoinToken { ask: JoinTokenAsk::Revoke { id: it.segment } }))
+        .sends(|it| Ok(Request::JoinToken { ask: JoinTokenRequest::Revoke { id: it.segment } }))
         .returns(|it| it.variant::<JoinTokenAnswer>("revoked"))
         .cli(&["join-token revoke"]),
 ];

@@ -4,10 +4,12 @@
 //! the nodes, and both may contain secrets. Others are handed out for data, and must not grant that.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, NodeDoc, OwnerDoc};
-use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
-use quorate_control::protocol::cluster::{Answer, Ask};
-use quorate_control::protocol::deploy::ServiceAsk;
+use quorate_control::protocol::app::{
+    AppAnswer, AppDoc, AppRequest, NodeChange, NodeDoc, OwnerDoc,
+};
+use quorate_control::protocol::backup::{BackupAnswer, BackupRequest, CreatedDoc};
+use quorate_control::protocol::cluster::{Answer, ClusterRequest};
+use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_core::apps::definition::window::Window;
 use quorate_core::apps::values::{Label, Name};
 use schemars::JsonSchema;
@@ -55,7 +57,7 @@ pub(super) struct DeployNumber {
     pub(super) number: Option<u64>,
 }
 
-pub(super) fn app(ask: AppAsk) -> Request {
+pub(super) fn app(ask: AppRequest) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 
@@ -126,12 +128,12 @@ struct Restore {
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/apps", "listApps", ReadAll)
         .summary("List all applications with their status")
-        .lists(|_| Ok(app(AppAsk::Status { name: None })))
+        .lists(|_| Ok(app(AppRequest::Status { name: None })))
         .returns(of::<AppDoc>)
         .cli(&["app list"]),
     get("/v1/apps/{name}", "appStatus", ReadAll)
         .summary("Get an application's state, instances, database replicas and latest moves")
-        .sends(|it| Ok(apps::request(AppAsk::Status { name: Some(it.segment()?) })))
+        .sends(|it| Ok(apps::request(AppRequest::Status { name: Some(it.segment()?) })))
         .returns(of::<AppDoc>)
         .cli(&["app status", "app check"]),
     put("/v1/apps/{name}", "applyApp", Owner)
@@ -144,12 +146,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["app apply"]),
     delete("/v1/apps/{name}", "removeApp", Owner)
         .summary("Stop an application and delete its definition; its data remains")
-        .sends(|it| Ok(apps::request(AppAsk::Remove { name: it.segment()? })))
+        .sends(|it| Ok(apps::request(AppRequest::Remove { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app remove"]),
     get("/v1/apps/{name}/definition", "showApp", Owner)
         .summary("Get an application's definition, in a form that `applyApp` accepts")
-        .sends(|it| Ok(app(AppAsk::Show { name: it.segment()? })))
+        .sends(|it| Ok(app(AppRequest::Show { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("defined"))
         .cli(&["app show"]),
     get("/v1/apps/{name}/logs", "appLogs", Owner)
@@ -166,7 +168,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .gives(EVENTS),
     get("/v1/apps/{name}/snapshots", "listSnapshots", Owner)
         .summary("List an application's snapshots")
-        .sends(|it| Ok(Request::Backup { ask: BackupAsk::ListSnapshots { app: it.segment()? } }))
+        .sends(|it| {
+            Ok(Request::Backup { ask: BackupRequest::ListSnapshots { app: it.segment()? } })
+        })
         .returns(|it| it.variant::<BackupAnswer>("snapshots"))
         .cli(&["app snapshot list"]),
     post("/v1/apps/{name}/snapshots", "createSnapshot", Owner)
@@ -186,27 +190,32 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/v1/apps/{name}/start", "startApp", Owner)
         .summary("Start a stopped application")
         .sends(|it| {
-            Ok(app(AppAsk::Start { name: it.segment()?, force: it.query::<StartQuery>()?.force }))
+            Ok(app(AppRequest::Start {
+                name: it.segment()?,
+                force: it.query::<StartQuery>()?.force,
+            }))
         })
         .query(&[("force", "`true`: accept restored data that may be outdated")])
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app start"]),
     post("/v1/apps/{name}/stop", "stopApp", Owner)
         .summary("Stop an application until it is started again")
-        .sends(|it| Ok(app(AppAsk::Stop { name: it.segment()? })))
+        .sends(|it| Ok(app(AppRequest::Stop { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app stop"]),
     post("/v1/apps/{name}/force-stop", "forceStop", Owner)
         .summary("End a stop that is in progress, without waiting for the program or its data")
-        .sends(|it| Ok(app(AppAsk::ForceStop { name: Some(it.segment()?), node: None })))
+        .sends(|it| Ok(app(AppRequest::ForceStop { name: Some(it.segment()?), node: None })))
         .returns(|it| it.variant::<AppAnswer>("done")),
     post("/v1/apps/{name}/restart", "restartApp", Owner)
         .summary("Restart an application")
         .sends(|it| {
             let name = it.segment()?;
             Ok(app(match it.query::<ServiceQuery>()?.service {
-                Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Restart },
-                None => AppAsk::Restart { name },
+                Some(service) => {
+                    AppRequest::Service { name, service, ask: StackServiceRequest::Restart }
+                }
+                None => AppRequest::Restart { name },
             }))
         })
         .query(&[SERVICE])
@@ -217,8 +226,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .sends(|it| {
             let name = it.segment()?;
             Ok(app(match it.query::<DeployNumber>()?.number {
-                Some(number) => AppAsk::RollbackTo { name, number },
-                None => AppAsk::Rollback { name },
+                Some(number) => AppRequest::RollbackTo { name, number },
+                None => AppRequest::Rollback { name },
             }))
         })
         .query(&[("number", "Return to the version of this deploy instead")])
@@ -226,16 +235,16 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["app rollback"]),
     post("/v1/apps/{name}/renew", "renewCertificates", Owner)
         .summary("Order an application's certificates again")
-        .sends(|it| Ok(app(AppAsk::Renew { name: it.segment()? })))
+        .sends(|it| Ok(app(AppRequest::Renew { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app renew"]),
     get("/v1/rebalance", "planRebalance", ReadAll)
         .summary("List the moves that `rebalance` would make")
-        .sends(|_| Ok(app(AppAsk::Rebalance { dry_run: true })))
+        .sends(|_| Ok(app(AppRequest::Rebalance { dry_run: true })))
         .returns(|it| it.variant::<AppAnswer>("rebalanced")),
     post("/v1/rebalance", "rebalance", Owner)
         .summary("Move singletons to nodes with less load, one at a time")
-        .sends(|_| Ok(app(AppAsk::Rebalance { dry_run: false })))
+        .sends(|_| Ok(app(AppRequest::Rebalance { dry_run: false })))
         .returns(|it| it.variant::<AppAnswer>("rebalanced"))
         .cli(&["app rebalance"]),
     post("/v1/apps/{name}/move", "moveApp", Owner)
@@ -243,7 +252,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .sends(|it| {
             let name = it.segment()?;
             let MoveQuery { node } = it.query()?;
-            Ok(apps::request(AppAsk::Move { name, node }))
+            Ok(apps::request(AppRequest::Move { name, node }))
         })
         .query(&[("node", "The target node (required): an id, id prefix or name")])
         .returns(|it| it.variant::<AppAnswer>("done"))
@@ -256,32 +265,32 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["app owner"]),
     get("/v1/nodes", "listNodes", ReadAll)
         .summary("List the nodes that run applications")
-        .lists(|_| Ok(app(AppAsk::Nodes)))
+        .lists(|_| Ok(app(AppRequest::Nodes)))
         .returns(of::<NodeDoc>)
         .cli(&["node list"]),
     post("/v1/nodes/{node}/cordon", "cordonNode", Owner)
         .summary("Stop scheduling new instances on a node")
-        .sends(|it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Cordon })))
+        .sends(|it| Ok(app(AppRequest::Node { node: it.segment, change: NodeChange::Cordon })))
         .returns(of::<NodeDoc>)
         .cli(&["node cordon"]),
     post("/v1/nodes/{node}/uncordon", "uncordonNode", Owner)
         .summary("Resume scheduling on a drained or cordoned node")
-        .sends(|it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Uncordon })))
+        .sends(|it| Ok(app(AppRequest::Node { node: it.segment, change: NodeChange::Uncordon })))
         .returns(of::<NodeDoc>)
         .cli(&["node uncordon"]),
     post("/v1/nodes/{node}/drain", "drainNode", Owner)
         .summary("Move all instances off a node, and wait until they are ready elsewhere")
-        .sends(|it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Drain })))
+        .sends(|it| Ok(app(AppRequest::Node { node: it.segment, change: NodeChange::Drain })))
         .returns(of::<NodeDoc>)
         .cli(&["node drain"]),
     post("/v1/nodes/{node}/transfer-leader", "transferLeader", Owner)
         .summary("Make a voter the cluster's leader")
-        .sends(|it| Ok(cluster(Ask::TransferLeader { to: Some(it.segment) })))
+        .sends(|it| Ok(cluster(ClusterRequest::TransferLeader { to: Some(it.segment) })))
         .returns(|it| it.variant::<Answer>("transferred"))
         .cli(&["cluster transfer-leader"]),
     get("/v1/apps/{name}/placement", "explainApp", ReadAll)
         .summary("Get each node's score for an application")
-        .lists(|it| Ok(app(AppAsk::Explain { name: it.segment()? })))
+        .lists(|it| Ok(app(AppRequest::Explain { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("judged"))
         .cli(&["app explain"]),
     get("/v1/apps/{name}/usage", "appUsage", ReadAll)
@@ -289,8 +298,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .lists(|it| {
             let name = it.segment()?;
             Ok(app(match it.query::<ServiceQuery>()?.service {
-                Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Usage },
-                None => AppAsk::Usage { name },
+                Some(service) => {
+                    AppRequest::Service { name, service, ask: StackServiceRequest::Usage }
+                }
+                None => AppRequest::Usage { name },
             }))
         })
         .query(&[SERVICE])
@@ -303,7 +314,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             if at_ms.is_some() == from.is_some() {
                 return Err(Problem::usage("give either `at_ms` or `from`"));
             }
-            Ok(app(AppAsk::Restore { name: it.segment()?, database, at_ms, from, yes: it.yes }))
+            Ok(app(AppRequest::Restore { name: it.segment()?, database, at_ms, from, yes: it.yes }))
         })
         .confirmed()
         .accepts(of::<Restore>)
@@ -313,7 +324,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Copy a directory on the node into a volume of a stopped application")
         .sends(|it| {
             let VolumeImport { volume, from, overwrite } = it.body()?;
-            Ok(app(AppAsk::ImportVolume { name: it.segment()?, volume, from, overwrite }))
+            Ok(app(AppRequest::ImportVolume { name: it.segment()?, volume, from, overwrite }))
         })
         .accepts(of::<VolumeImport>)
         .returns(|it| it.variant::<AppAnswer>("done"))
@@ -322,7 +333,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Copy files out of a volume, or out of a past state of it, to the node")
         .sends(|it| {
             let VolumeExport { volume, to, path, at_ms } = it.body()?;
-            Ok(app(AppAsk::ExportVolume { name: it.segment()?, volume, to, path, at_ms }))
+            Ok(app(AppRequest::ExportVolume { name: it.segment()?, volume, to, path, at_ms }))
         })
         .accepts(of::<VolumeExport>)
         .returns(|it| it.variant::<AppAnswer>("done"))
@@ -331,7 +342,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Write a Compose stack and its data to a directory on the node, for plain Compose")
         .sends(|it| {
             let StackExport { to } = it.body()?;
-            Ok(app(AppAsk::ExportStack { name: it.segment()?, to }))
+            Ok(app(AppRequest::ExportStack { name: it.segment()?, to }))
         })
         .accepts(of::<StackExport>)
         .returns(|it| it.variant::<AppAnswer>("done"))
@@ -340,7 +351,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Change a node's labels and capacity")
         .sends(|it| {
             let Labels { add, remove, capacity } = it.body()?;
-            Ok(app(AppAsk::Node {
+            Ok(app(AppRequest::Node {
                 node: it.segment,
                 change: NodeChange::Label { add, remove, capacity },
             }))
@@ -352,7 +363,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Set or remove a node's maintenance window")
         .sends(|it| {
             let Maintenance { window } = it.body()?;
-            Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Window { window } }))
+            Ok(app(AppRequest::Node { node: it.segment, change: NodeChange::Window { window } }))
         })
         .accepts(of::<Maintenance>)
         .returns(of::<NodeDoc>)

@@ -1,6 +1,8 @@
 //! The routes that administer the cluster.
 
-use quorate_control::protocol::cluster::{Answer, Ask, ClusterDoc, HolderDoc, SeatDoc};
+use quorate_control::protocol::cluster::{
+    Answer, ClusterDoc, ClusterRequest, HolderDoc, MemberRoleDoc,
+};
 use quorate_control::protocol::{Blob, Request};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -11,7 +13,7 @@ use crate::operation::Permission::{Owner, Read, ReadAll};
 use crate::operation::{Operation, delete, get, post, put};
 use crate::schemas::of;
 
-pub(super) fn cluster(ask: Ask) -> Request {
+pub(super) fn cluster(ask: ClusterRequest) -> Request {
     Request::Cluster { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 
@@ -20,7 +22,7 @@ pub(super) fn cluster(ask: Ask) -> Request {
 #[serde(deny_unknown_fields)]
 struct NewMember {
     /// `voter` by default.
-    role: Option<SeatDoc>,
+    role: Option<MemberRoleDoc>,
 }
 
 /// A recovery from quorum loss.
@@ -43,43 +45,45 @@ struct StepDown {
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/cluster", "clusterStatus", ReadAll)
         .summary("Get the cluster's members, leader and health")
-        .sends(|_| Ok(cluster(Ask::Status)))
+        .sends(|_| Ok(cluster(ClusterRequest::Status)))
         .returns(of::<ClusterDoc>)
         .cli(&["cluster status"]),
     post("/v1/cluster", "initCluster", Owner)
         .summary("Create a cluster with this node as its only voter")
-        .sends(|_| Ok(cluster(Ask::Init)))
+        .sends(|_| Ok(cluster(ClusterRequest::Init)))
         .returns(|it| it.variant::<Answer>("made"))
         .cli(&["cluster init"]),
     delete("/v1/cluster", "dissolveCluster", Owner)
         .summary("Delete the cluster with all of its keys")
-        .sends(|_| Ok(cluster(Ask::Dissolve)))
+        .sends(|_| Ok(cluster(ClusterRequest::Dissolve)))
         .confirmed()
         .returns(|_| json!({ "type": "object" }))
         .cli(&["cluster dissolve"]),
     put("/v1/cluster/members/{node}", "addMember", Owner)
         .summary("Add a node of the mesh to the cluster")
         .sends(|it| {
-            let seat = it.body::<NewMember>()?.role.unwrap_or(SeatDoc::Voter);
-            Ok(cluster(Ask::Add { node: it.segment, seat }))
+            let seat = it.body::<NewMember>()?.role.unwrap_or(MemberRoleDoc::Voter);
+            Ok(cluster(ClusterRequest::Add { node: it.segment, seat }))
         })
         .accepts(of::<NewMember>)
         .returns(|it| it.variant::<Answer>("seated"))
         .cli(&["cluster add"]),
     delete("/v1/cluster/members/{node}", "removeMember", Owner)
         .summary("Remove a node from the cluster")
-        .sends(|it| Ok(cluster(Ask::Remove { node: it.segment })))
+        .sends(|it| Ok(cluster(ClusterRequest::Remove { node: it.segment })))
         .confirmed()
         .returns(|it| it.variant::<Answer>("unseated"))
         .cli(&["cluster remove"]),
     post("/v1/cluster/members/{node}/promote", "promoteMember", Owner)
         .summary("Make a learner a voter")
-        .sends(|it| Ok(cluster(Ask::Promote { node: it.segment })))
+        .sends(|it| Ok(cluster(ClusterRequest::Promote { node: it.segment })))
         .returns(|it| it.variant::<Answer>("seated"))
         .cli(&["cluster promote"]),
     post("/v1/cluster/recover", "recoverCluster", Owner)
         .summary("Continue without the voters that are lost")
-        .sends(|it| Ok(cluster(Ask::Recover { without: it.body::<Recovery>()?.without })))
+        .sends(|it| {
+            Ok(cluster(ClusterRequest::Recover { without: it.body::<Recovery>()?.without }))
+        })
         .confirmed()
         .accepts(of::<Recovery>)
         .returns(|it| it.variant::<Answer>("recovered"))
@@ -88,7 +92,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Ask the holder of a lock to step down, and wait for it")
         .sends(|it| {
             let StepDown { name, to } = it.body()?;
-            Ok(cluster(Ask::StepDown { name, to }))
+            Ok(cluster(ClusterRequest::StepDown { name, to }))
         })
         .accepts(of::<StepDown>)
         .returns(|it| it.variant::<Answer>("stepped_down"))
@@ -100,7 +104,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
             struct Election {
                 name: String,
             }
-            Ok(cluster(Ask::WaitLeader { name: it.query::<Election>()?.name.as_bytes().into() }))
+            Ok(cluster(ClusterRequest::WaitLeader {
+                name: it.query::<Election>()?.name.as_bytes().into(),
+            }))
         })
         .query(&[("name", "The name of the election (required)")])
         .returns(of::<HolderDoc>)

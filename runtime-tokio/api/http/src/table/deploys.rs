@@ -1,8 +1,8 @@
 //! The routes of deploys and secrets, of commands beside a program, and of the output of jobs.
 
 use quorate_control::protocol::Blob;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
+use quorate_control::protocol::deploy::{SecretDoc, StackServiceRequest};
 use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -58,32 +58,32 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["deploy"]),
     get("/v1/apps/{name}/deploys", "listDeploys", Owner)
         .summary("List an application's deploys, newest first")
-        .sends(|it| Ok(app(AppAsk::History { name: it.segment()? })))
+        .sends(|it| Ok(app(AppRequest::History { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("history"))
         .cli(&["app history"]),
     get("/v1/apps/{name}/deploys/watch", "followDeploy", Owner)
         .summary("Stream a deploy's progress and its program's output, until it has ended")
         .streams(|it| {
             let DeployNumber { number } = it.query()?;
-            Ok(app(AppAsk::AwaitDeploy { name: it.segment()?, number }))
+            Ok(app(AppRequest::AwaitDeploy { name: it.segment()?, number }))
         })
         .query(&[("number", "The deploy's number; the latest by default")]),
     get("/v1/secrets", "listSecrets", ReadAll)
         .summary("List the secrets, without their values")
-        .lists(|_| Ok(app(AppAsk::Secrets)))
+        .lists(|_| Ok(app(AppRequest::Secrets)))
         .returns(of::<SecretDoc>)
         .cli(&["secret list"]),
     put("/v1/secrets/{name}", "setSecret", Owner)
         .summary("Set a secret to the body, and restart its users")
         .sends(|it| {
-            Ok(app(AppAsk::SetSecret { name: it.segment()?, value: it.body.to_vec().into() }))
+            Ok(app(AppRequest::SetSecret { name: it.segment()?, value: it.body.to_vec().into() }))
         })
         .takes_bytes()
         .returns(|it| it.variant::<AppAnswer>("secret_changed"))
         .cli(&["secret set"]),
     delete("/v1/secrets/{name}", "removeSecret", Owner)
         .summary("Delete a secret that no application uses")
-        .sends(|it| Ok(app(AppAsk::RemoveSecret { name: it.segment()? })))
+        .sends(|it| Ok(app(AppRequest::RemoveSecret { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("secret_changed"))
         .cli(&["secret remove"]),
     post("/v1/apps/{name}/exec", "execInApp", Owner)
@@ -92,8 +92,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
             let Exec { run, node, service } = it.body()?;
             let name = it.segment()?;
             Ok(app(match service {
-                Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
-                None => AppAsk::Exec { name, run, node },
+                Some(service) => {
+                    AppRequest::Service { name, service, ask: StackServiceRequest::Exec { run } }
+                }
+                None => AppRequest::Exec { name, run, node },
             }))
         })
         .accepts(of::<Exec>)
@@ -103,21 +105,26 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Run a command on a stopped application's databases, and stream its output")
         .streams(|it| {
             let Migrate { run } = it.body()?;
-            Ok(app(AppAsk::Migrate { name: it.segment()?, run }))
+            Ok(app(AppRequest::Migrate { name: it.segment()?, run }))
         })
         .accepts(of::<Migrate>)
         .example(r#"{ "run": ["./migrate"] }"#)
         .cli(&["app migrate"]),
     post("/v1/executions/{id}/input", "feedCommand", Owner)
         .summary("Write the body to a command's input; an empty one closes it")
-        .sends(|it| Ok(app(AppAsk::Input { id: it.segment()?, bytes: Blob(it.body.to_vec()) })))
+        .sends(|it| Ok(app(AppRequest::Input { id: it.segment()?, bytes: Blob(it.body.to_vec()) })))
         .takes_bytes()
         .returns(of::<serde_json::Map<String, serde_json::Value>>),
     get("/v1/apps/{name}/job-logs", "jobLogs", Owner)
         .summary("Get the last lines of a job's output")
         .lists(|it| {
             let JobQuery { job, lines, node } = it.query()?;
-            Ok(app(AppAsk::JobLogs { name: it.segment()?, job, lines: lines.unwrap_or(200), node }))
+            Ok(app(AppRequest::JobLogs {
+                name: it.segment()?,
+                job,
+                lines: lines.unwrap_or(200),
+                node,
+            }))
         })
         .query(&[
             ("job", "The job's name, or `release` (required)"),

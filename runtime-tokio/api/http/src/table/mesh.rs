@@ -1,12 +1,12 @@
 //! The routes that inspect a node, and administer its mesh and its stores.
 
 use quorate_control::protocol::audit::{AuditQuery, AuditRecord};
-use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
+use quorate_control::protocol::dev::{DevNodeDoc, DevRequest};
 use quorate_control::protocol::scrub::ScrubReportDoc;
-use quorate_control::protocol::store::{NewcomersDoc, PlanDoc, StoreAnswer, StoreAsk};
-use quorate_control::protocol::token::{Rate, TokenAnswer, TokenAsk, TokenDoc};
+use quorate_control::protocol::store::{NewcomersDoc, PlanDoc, StoreAnswer, StoreRequest};
+use quorate_control::protocol::token::{Rate, TokenAnswer, TokenDoc, TokenRequest};
 use quorate_control::protocol::{
-    Blob, CheckDoc, ImportedDoc, NameAsk, PeerDoc, Reply, Request, StatusDoc, ValueDoc,
+    Blob, CheckDoc, ImportedDoc, NameRequest, PeerDoc, Reply, Request, StatusDoc, ValueDoc,
 };
 use quorate_core::apps::values::Span;
 use schemars::JsonSchema;
@@ -167,12 +167,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["scrub"]),
     get("/v1/dev/nodes", "listDevNodes", Owner)
         .summary("List the nodes of `quorate dev`")
-        .lists(|_| Ok(Request::Dev { ask: DevAsk::Status }))
+        .lists(|_| Ok(Request::Dev { ask: DevRequest::Status }))
         .returns(of::<DevNodeDoc>),
     post("/v1/dev/nodes", "injectFault", Owner)
         .summary("Inject or undo a fault in `quorate dev`")
         .lists(|it| Ok(Request::Dev { ask: it.body()? }))
-        .accepts(of::<DevAsk>)
+        .accepts(of::<DevRequest>)
         .returns(of::<DevNodeDoc>),
     get("/v1/debug/capsule", "capture", Owner)
         .summary("Download the flight recorder's capsule")
@@ -206,20 +206,20 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .returns(|it| it.variant::<Reply>("removed")),
     get("/v1/aliases", "listAliases", ReadAll)
         .summary("List the aliases of nodes and maintainers")
-        .lists(|_| Ok(Request::Names { ask: NameAsk::List }))
+        .lists(|_| Ok(Request::Names { ask: NameRequest::List }))
         .returns(|it| it.variant::<Reply>("name")),
     put("/v1/aliases/{who}", "setAlias", Owner)
         .summary("Set the alias of a node or a maintainer")
         .sends(|it| {
             let name = it.body::<Alias>()?.name;
-            Ok(Request::Names { ask: NameAsk::Give { who: it.segment, name } })
+            Ok(Request::Names { ask: NameRequest::Give { who: it.segment, name } })
         })
         .accepts(of::<Alias>)
         .returns(|it| it.variant::<Reply>("name"))
         .cli(&["name"]),
     delete("/v1/aliases/{who}", "removeAlias", Owner)
         .summary("Remove an alias")
-        .sends(|it| Ok(Request::Names { ask: NameAsk::Take { who: it.segment } }))
+        .sends(|it| Ok(Request::Names { ask: NameRequest::Take { who: it.segment } }))
         .returns(|_| json!({ "type": "object" })),
     post("/v1/stores/main/sync", "sync", Owner)
         .summary("Sync with one or all peers, and wait until done")
@@ -246,38 +246,40 @@ pub(super) const OPERATIONS: &[Operation] = &[
             let Prune { dry_run, absent_after, older_than } = it.body()?;
             let (absent_after_ms, older_than_ms) =
                 (absent_after.map(|it| it.0), older_than.map(|it| it.0));
-            Ok(Request::Store { ask: StoreAsk::Prune { dry_run, absent_after_ms, older_than_ms } })
+            Ok(Request::Store {
+                ask: StoreRequest::Prune { dry_run, absent_after_ms, older_than_ms },
+            })
         })
         .accepts(of::<Prune>)
         .returns(of::<PlanDoc>)
         .cli(&["store prune"]),
     get("/v1/stores/main/encryption", "encryptionStatus", ReadAll)
         .summary("Get the encryption status of a store")
-        .sends(|_| Ok(Request::Store { ask: StoreAsk::Status }))
+        .sends(|_| Ok(Request::Store { ask: StoreRequest::Status }))
         .returns(|it| it.variant::<StoreAnswer>("status"))
         .cli(&["store status"]),
     post("/v1/stores/main/encryption", "sealStore", Owner)
         .summary("Encrypt a store from now on")
         .sends(|it| {
             let Seal { newcomers_read } = it.body()?;
-            Ok(Request::Store { ask: StoreAsk::Seal { newcomers_read } })
+            Ok(Request::Store { ask: StoreRequest::Seal { newcomers_read } })
         })
         .accepts(of::<Seal>)
         .returns(|it| it.variant::<StoreAnswer>("sealed"))
         .cli(&["store seal"]),
     post("/v1/stores/main/encryption/rotate", "rotateStoreKey", Owner)
         .summary("Replace the key of an encrypted store")
-        .sends(|_| Ok(Request::Store { ask: StoreAsk::RotateKey }))
+        .sends(|_| Ok(Request::Store { ask: StoreRequest::RotateKey }))
         .returns(|_| json!({ "type": "object" }))
         .cli(&["store rotate-key"]),
     put("/v1/archived-stores/{name}", "archiveStore", Owner)
         .summary("Archive a secondary store")
-        .sends(|it| Ok(Request::Store { ask: StoreAsk::Archive { name: it.segment } }))
+        .sends(|it| Ok(Request::Store { ask: StoreRequest::Archive { name: it.segment } }))
         .returns(|it| it.variant::<StoreAnswer>("archived"))
         .cli(&["store archive"]),
     get("/v1/stores/main/tokens", "listTokens", Owner)
         .summary("List the access tokens of a store")
-        .lists(|_| Ok(Request::Token { ask: TokenAsk::List }))
+        .lists(|_| Ok(Request::Token { ask: TokenRequest::List }))
         .returns(of::<TokenDoc>)
         .cli(&["token list"]),
     post("/v1/stores/main/tokens", "createToken", Owner)
@@ -287,7 +289,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
                 it.body()?;
             let lifetime_ms = expires.map(|it| it.0);
             Ok(Request::Token {
-                ask: TokenAsk::Create {
+                ask: TokenRequest::Create {
                     name,
                     prefix,
                     read_only,
@@ -303,7 +305,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["token create"]),
     delete("/v1/stores/main/tokens/{id}", "revokeToken", Owner)
         .summary("Revoke an access token")
-        .sends(|it| Ok(Request::Token { ask: TokenAsk::Revoke { id: it.segment } }))
+        .sends(|it| Ok(Request::Token { ask: TokenRequest::Revoke { id: it.segment } }))
         .returns(|it| it.variant::<TokenAnswer>("revoked"))
         .cli(&["token revoke"]),
 ];

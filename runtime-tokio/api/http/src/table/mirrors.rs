@@ -2,7 +2,8 @@
 
 use quorate_control::protocol::Request;
 use quorate_control::protocol::mirror::{
-    EvictionDoc, GivenDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorAsk, MirrorDoc, OwnerDoc, SideDoc,
+    EvictionDoc, GivenDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorDoc, MirrorRequest, OwnerDoc,
+    SideDoc,
 };
 use quorate_core::apps::values::Span;
 use schemars::JsonSchema;
@@ -19,7 +20,7 @@ const UNTIL: &[(&str, &str)] =
 
 const TOKEN_LIFETIME_MS: u64 = 30 * 86_400_000;
 
-fn mirror(ask: MirrorAsk) -> Request {
+fn mirror(ask: MirrorRequest) -> Request {
     Request::Mirror { ask }
 }
 
@@ -85,7 +86,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/mirror/collection", "planCollection", ReadAll)
         .summary("List the stores that garbage collection would evict")
         .lists_in("items", |it| {
-            Ok(mirror(MirrorAsk::Plan { low_bytes: it.query::<CollectQuery>()?.until_bytes }))
+            Ok(mirror(MirrorRequest::Plan { low_bytes: it.query::<CollectQuery>()?.until_bytes }))
         })
         .query(UNTIL)
         .returns(of::<GoingDoc>)
@@ -102,14 +103,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .returns(|it| it.variant::<MirrorAnswer>("deleted")),
     get("/v1/mirror/evictions", "listEvictions", ReadAll)
         .summary("List the latest evictions")
-        .lists(|_| Ok(mirror(MirrorAsk::History)))
+        .lists(|_| Ok(mirror(MirrorRequest::History)))
         .returns(of::<EvictionDoc>)
         .cli(&["gc history"]),
     put("/v1/mirror/owners/{node}", "trustOwner", Owner)
         .summary("Allow a node to keep stores on this mirror")
         .sends(|it| {
             let Trust { quota_bytes } = it.body()?;
-            Ok(mirror(MirrorAsk::Trust { node: it.segment, quota_bytes, trusted: true }))
+            Ok(mirror(MirrorRequest::Trust { node: it.segment, quota_bytes, trusted: true }))
         })
         .accepts(of::<Trust>)
         .returns(|it| it.variant::<MirrorAnswer>("trusted"))
@@ -117,56 +118,62 @@ pub(super) const OPERATIONS: &[Operation] = &[
     delete("/v1/mirror/owners/{node}", "distrustOwner", Owner)
         .summary("Stop trusting a node")
         .sends(|it| {
-            Ok(mirror(MirrorAsk::Trust { node: it.segment, quota_bytes: None, trusted: false }))
+            Ok(mirror(MirrorRequest::Trust { node: it.segment, quota_bytes: None, trusted: false }))
         })
         .returns(|it| it.variant::<MirrorAnswer>("trusted")),
     get("/v1/mirror/tokens", "listMirrorTokens", Owner)
         .summary("List the valid mirror tokens")
-        .lists(|_| Ok(mirror(MirrorAsk::Tokens)))
+        .lists(|_| Ok(mirror(MirrorRequest::Tokens)))
         .returns(of::<GivenDoc>),
     post("/v1/mirror/tokens/{node}", "createMirrorToken", Owner)
         .summary("Create a mirror token for a node")
         .sends(|it| {
             let MirrorToken { quota_bytes, expires } = it.body()?;
             let lifetime_ms = expires.map_or(TOKEN_LIFETIME_MS, |it| it.0);
-            Ok(mirror(MirrorAsk::Token { node: it.segment, quota_bytes, lifetime_ms }))
+            Ok(mirror(MirrorRequest::Token { node: it.segment, quota_bytes, lifetime_ms }))
         })
         .accepts(of::<MirrorToken>)
         .returns(|it| it.variant::<MirrorAnswer>("token"))
         .cli(&["mirror token"]),
     delete("/v1/mirror/tokens/{node}", "revokeMirrorTokens", Owner)
         .summary("Revoke a node's mirror tokens")
-        .sends(|it| Ok(mirror(MirrorAsk::TakeBack { node: it.segment })))
+        .sends(|it| Ok(mirror(MirrorRequest::TakeBack { node: it.segment })))
         .returns(|it| it.variant::<MirrorAnswer>("taken_back")),
     get("/v1/mirrors", "listMirrors", ReadAll)
         .summary("List the mirrors that host this node's store")
-        .lists(|_| Ok(mirror(MirrorAsk::List)))
+        .lists(|_| Ok(mirror(MirrorRequest::List)))
         .returns(of::<SideDoc>)
         .cli(&["mirror list"]),
     post("/v1/mirrors", "useMirror", Owner)
         .summary("Replicate this node's store to a mirror")
         .lists(|it| {
             let UseMirror { mirror: named, priority, stores, all_stores, plaintext } = it.body()?;
-            Ok(mirror(MirrorAsk::Use { mirror: named, priority, stores, all_stores, plaintext }))
+            Ok(mirror(MirrorRequest::Use {
+                mirror: named,
+                priority,
+                stores,
+                all_stores,
+                plaintext,
+            }))
         })
         .accepts(of::<UseMirror>)
         .returns(of::<SideDoc>)
         .cli(&["mirror use"]),
     post("/v1/mirrors/renew", "renewMirrors", Owner)
         .summary("Renew this store's leases now")
-        .lists(|it| Ok(mirror(MirrorAsk::Renew { mirror: it.body::<WhichMirror>()?.mirror })))
+        .lists(|it| Ok(mirror(MirrorRequest::Renew { mirror: it.body::<WhichMirror>()?.mirror })))
         .accepts(of::<WhichMirror>)
         .returns(of::<SideDoc>)
         .cli(&["mirror renew"]),
     post("/v1/mirrors/audit", "auditMirrors", Owner)
         .summary("Have the mirrors prove that they have this store")
-        .lists(|it| Ok(mirror(MirrorAsk::Audit { mirror: it.body::<WhichMirror>()?.mirror })))
+        .lists(|it| Ok(mirror(MirrorRequest::Audit { mirror: it.body::<WhichMirror>()?.mirror })))
         .accepts(of::<WhichMirror>)
         .returns(of::<SideDoc>)
         .cli(&["mirror audit"]),
     delete("/v1/mirrors/stores/{id}", "leaveMirrors", Owner)
         .summary("Delete this node's store from its mirrors")
-        .lists(|it| Ok(mirror(MirrorAsk::Delete { store: it.segment, mirror: None })))
+        .lists(|it| Ok(mirror(MirrorRequest::Delete { store: it.segment, mirror: None })))
         .confirmed()
         .returns(|it| it.variant::<MirrorAnswer>("deleted"))
         .cli(&["mirror delete"]),

@@ -1,7 +1,7 @@
 //! The routes of nodes' keys.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeysDoc, RotatedDoc};
+use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyRequest, KeysDoc, RotatedDoc};
 use quorate_core::apps::values::Span;
 use quorate_runtime_tokio::node::keys::DEFAULT_WINDOW;
 use schemars::JsonSchema;
@@ -11,7 +11,7 @@ use crate::operation::Permission::{Owner, ReadAll};
 use crate::operation::{Operation, delete, get, post, put};
 use crate::schemas::of;
 
-fn key(ask: KeyAsk) -> Request {
+fn key(ask: KeyRequest) -> Request {
     Request::Key { ask }
 }
 
@@ -42,7 +42,7 @@ struct RotateKey {
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/node-keys", "nodeKeys", ReadAll)
         .summary("Get the public keys of this node and its peers")
-        .sends(|_| Ok(key(KeyAsk::Status)))
+        .sends(|_| Ok(key(KeyRequest::Status)))
         .returns(of::<KeysDoc>)
         .cli(&["key status"]),
     post("/v1/node-keys/rotate", "rotateNodeKey", Owner)
@@ -50,14 +50,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .sends(|it| {
             let RotateKey { window } = it.body()?;
             let window_ms = window.map_or(DEFAULT_WINDOW.as_millis() as u64, |it| it.0);
-            Ok(key(KeyAsk::Rotate { window_ms }))
+            Ok(key(KeyRequest::Rotate { window_ms }))
         })
         .accepts(of::<RotateKey>)
         .returns(of::<RotatedDoc>)
         .cli(&["key rotate"]),
     post("/v1/node-keys/approve", "approveNodeKey", Owner)
         .summary("Approve another member's new key")
-        .sends(|it| Ok(key(KeyAsk::Approve { request: it.body::<ApproveKey>()?.request })))
+        .sends(|it| Ok(key(KeyRequest::Approve { request: it.body::<ApproveKey>()?.request })))
         .accepts(of::<ApproveKey>)
         .returns(of::<DecisionDoc>)
         .cli(&["key approve"]),
@@ -65,7 +65,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Revoke another member's key")
         .sends(|it| {
             let RevokeKey { since_ms } = it.body()?;
-            Ok(key(KeyAsk::Revoke { node: it.segment, since_ms, key_file: None }))
+            Ok(key(KeyRequest::Revoke { node: it.segment, since_ms, key_file: None }))
         })
         .confirmed()
         .accepts(of::<RevokeKey>)
@@ -73,7 +73,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["key revoke"]),
     delete("/v1/node-keys/pinned/{node}", "forgetNodeKey", Owner)
         .summary("Forget the key of a peer outside the mesh")
-        .sends(|it| Ok(key(KeyAsk::Forget { node: it.segment })))
+        .sends(|it| Ok(key(KeyRequest::Forget { node: it.segment })))
         .returns(|it| it.variant::<KeyAnswer>("forgotten"))
         .cli(&["key forget"]),
 ];

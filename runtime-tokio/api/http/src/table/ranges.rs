@@ -1,7 +1,7 @@
 //! The routes of the registry's ranges, history and limits. They need feature level 3.
 
 use quorate_control::protocol::Blob;
-use quorate_control::protocol::cluster::{Answer, Ask, FenceDoc, KeyDoc, ReadDoc};
+use quorate_control::protocol::cluster::{Answer, ClusterRequest, FenceDoc, KeyDoc, ReadDoc};
 use quorate_control::protocol::ranges::{KeysDoc, LimitsDoc, SelectDoc, UsageDoc};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -64,7 +64,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .lists(|it| {
             let RangeRead { mut select, read } = it.body()?;
             select.limit = Some(select.limit.unwrap_or(PAGE_KEYS).min(MAX_KEYS));
-            Ok(cluster(Ask::Range { select, read: read.unwrap_or(ReadDoc::Linearizable) }))
+            Ok(cluster(ClusterRequest::Range {
+                select,
+                read: read.unwrap_or(ReadDoc::Linearizable),
+            }))
         })
         .accepts(of::<RangeRead>)
         .returns(|it| json!({ "anyOf": [it.of::<KeyDoc>(), it.variant::<Answer>("range")] }))
@@ -73,7 +76,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Delete a range of keys atomically")
         .sends(|it| {
             let RangeDeletion { keys, fence } = it.body()?;
-            Ok(cluster(Ask::DeleteRange { keys, previous: false, fence }))
+            Ok(cluster(ClusterRequest::DeleteRange { keys, previous: false, fence }))
         })
         .accepts(of::<RangeDeletion>)
         .returns(|it| it.variant::<Answer>("deleted_range"))
@@ -84,7 +87,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             let Watched { prefix, start, end, from } = it.query()?;
             let [prefix, start, end] =
                 [prefix, start, end].map(|key| key.map(|key| Blob(key.into())));
-            Ok(cluster(Ask::WatchRange { keys: KeysDoc { prefix, start, end }, from }))
+            Ok(cluster(ClusterRequest::WatchRange { keys: KeysDoc { prefix, start, end }, from }))
         })
         .query(&[
             ("prefix", "Include only keys that start with this prefix"),
@@ -95,7 +98,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["reg watch-range"]),
     post("/v1/registry/compact", "compactRegistry", WriteAll)
         .summary("Discard the history before a revision")
-        .sends(|it| Ok(cluster(Ask::Compact { revision: it.body::<Compaction>()?.revision })))
+        .sends(|it| {
+            Ok(cluster(ClusterRequest::Compact { revision: it.body::<Compaction>()?.revision }))
+        })
         .accepts(of::<Compaction>)
         .returns(|it| it.variant::<Answer>("done"))
         .cli(&["reg compact"]),
@@ -103,17 +108,17 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Grant a lease with a chosen id")
         .sends(|it| {
             let ChosenLease { lease, ttl_ms } = it.body()?;
-            Ok(cluster(Ask::GrantId { lease, ttl_ms }))
+            Ok(cluster(ClusterRequest::GrantId { lease, ttl_ms }))
         })
         .accepts(of::<ChosenLease>)
         .returns(|it| it.variant::<Answer>("granted")),
     get("/v1/registry/limits", "registryLimits", ReadAll)
         .summary("Get the registry's quota and how much history it keeps")
-        .sends(|_| Ok(cluster(Ask::Limits(LimitsDoc::default()))))
+        .sends(|_| Ok(cluster(ClusterRequest::Limits(LimitsDoc::default()))))
         .returns(of::<UsageDoc>),
     put("/v1/registry/limits", "setRegistryLimits", Owner)
         .summary("Change the registry's limits")
-        .sends(|it| Ok(cluster(Ask::Limits(it.body()?))))
+        .sends(|it| Ok(cluster(ClusterRequest::Limits(it.body()?))))
         .accepts(of::<LimitsDoc>)
         .returns(of::<UsageDoc>)
         .cli(&["reg limits"]),

@@ -1,7 +1,7 @@
 //! The routes of rollouts.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutAsk, RolloutDoc};
+use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutDoc, RolloutRequest};
 use quorate_core::quorum::Succession;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -13,7 +13,7 @@ use crate::rollouts;
 use crate::routing::erased;
 use crate::schemas::{list, object, of};
 
-fn rollout(ask: RolloutAsk) -> Request {
+fn rollout(ask: RolloutRequest) -> Request {
     Request::Rollout { ask }
 }
 
@@ -28,7 +28,7 @@ struct WhichVersion {
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/rollouts", "rollouts", ReadAll)
         .summary("Get this node's rollout status")
-        .sends(|_| Ok(rollout(RolloutAsk::Status { version: None })))
+        .sends(|_| Ok(rollout(RolloutRequest::Status { version: None })))
         .returns(of::<RolloutDoc>)
         .cli(&["rollout status"]),
     get("/v1/rollouts/{version}", "rollout", ReadAll)
@@ -43,50 +43,54 @@ pub(super) const OPERATIONS: &[Operation] = &[
         }),
     get("/v1/rollout/watch", "watchRollouts", ReadAll)
         .summary("Stream votes, quorums and actions")
-        .streams(|_| Ok(rollout(RolloutAsk::Watch)))
+        .streams(|_| Ok(rollout(RolloutRequest::Watch)))
         .cli(&["rollout watch"]),
     get("/v1/rollout/certificate", "rolloutCertificate", ReadAll)
         .summary("Get the signatures that certify a release")
         .sends(|it| {
-            Ok(rollout(RolloutAsk::Certificate { version: it.query::<WhichVersion>()?.version }))
+            Ok(rollout(RolloutRequest::Certificate {
+                version: it.query::<WhichVersion>()?.version,
+            }))
         })
         .query(&[("version", "The release; the latest by default")])
         .returns(|it| it.variant::<RolloutAnswer>("certificate"))
         .cli(&["rollout certificate"]),
     get("/v1/rollout/maintainers", "maintainers", ReadAll)
         .summary("Get the current maintainers")
-        .sends(|_| Ok(rollout(RolloutAsk::Maintainers)))
+        .sends(|_| Ok(rollout(RolloutRequest::Maintainers)))
         .returns(|it| it.variant::<RolloutAnswer>("maintainers"))
         .cli(&["rollout maintainers"]),
     put("/v1/rollout/maintainers", "adoptMaintainers", Owner)
         .summary("Adopt new maintainers, whom a quorum has signed")
-        .sends(|it| Ok(rollout(RolloutAsk::Adopt { succession: it.body()? })))
+        .sends(|it| Ok(rollout(RolloutRequest::Adopt { succession: it.body()? })))
         .accepts(of::<Succession>)
         .returns(|it| it.variant::<RolloutAnswer>("maintainers")),
     post("/v1/rollout/hold", "holdRollouts", Owner)
         .summary("Pause rollouts on this node")
-        .sends(|_| Ok(rollout(RolloutAsk::Hold)))
+        .sends(|_| Ok(rollout(RolloutRequest::Hold)))
         .returns(|it| it.variant::<RolloutAnswer>("held"))
         .cli(&["rollout hold"]),
     post("/v1/rollout/resume", "resumeRollouts", Owner)
         .summary("Resume rollouts on this node")
-        .sends(|_| Ok(rollout(RolloutAsk::Resume)))
+        .sends(|_| Ok(rollout(RolloutRequest::Resume)))
         .returns(|it| it.variant::<RolloutAnswer>("held"))
         .cli(&["rollout resume"]),
     post("/v1/rollout/retry", "retryRollout", Owner)
         .summary("Run a failed release again")
-        .sends(|it| Ok(rollout(RolloutAsk::Retry { version: it.body::<WhichVersion>()?.version })))
+        .sends(|it| {
+            Ok(rollout(RolloutRequest::Retry { version: it.body::<WhichVersion>()?.version }))
+        })
         .accepts(of::<WhichVersion>)
         .returns(|it| it.variant::<RolloutAnswer>("retried"))
         .cli(&["rollout retry"]),
     put("/v1/rollout/away/{node}", "markAway", Owner)
         .summary("Stop waiting for a node's reports")
-        .sends(|it| Ok(rollout(RolloutAsk::Away { node: it.segment, away: true })))
+        .sends(|it| Ok(rollout(RolloutRequest::Away { node: it.segment, away: true })))
         .returns(|it| it.variant::<RolloutAnswer>("away"))
         .cli(&["rollout away"]),
     delete("/v1/rollout/away/{node}", "markBack", Owner)
         .summary("Wait for a node's reports again")
-        .sends(|it| Ok(rollout(RolloutAsk::Away { node: it.segment, away: false })))
+        .sends(|it| Ok(rollout(RolloutRequest::Away { node: it.segment, away: false })))
         .returns(|it| it.variant::<RolloutAnswer>("away"))
         .cli(&["rollout back"]),
 ];

@@ -1,7 +1,7 @@
 //! The routes of service discovery, proxied calls and events.
 
 use quorate_control::protocol::event::EventAnswer;
-use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk};
+use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceRequest};
 use quorate_core::apps::service::Registration;
 use serde_json::json;
 
@@ -29,7 +29,7 @@ const fn call_operation(method: &'static str, id: &'static str) -> Operation {
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/services", "listServices", ReadAll)
         .summary("List all services")
-        .lists_in("services", |_| Ok(services::request(ServiceAsk::List)))
+        .lists_in("services", |_| Ok(services::request(ServiceRequest::List)))
         .returns(|it| it.variant::<ServiceAnswer>("listed"))
         .cli(&["service list"]),
     get("/v1/services/instances", "searchInstances", ReadAll)

@@ -1,6 +1,6 @@
 //! The routes of stores and their keys.
 
-use quorate_control::protocol::store::{StoreAnswer, StoreAsk, StoreDoc};
+use quorate_control::protocol::store::{StoreAnswer, StoreDoc, StoreRequest};
 use quorate_control::protocol::{ItemDoc, Request, VersionDoc, WrittenDoc};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -102,14 +102,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["batch"]),
     get("/v1/stores", "listStores", ReadAll)
         .summary("List the mesh's stores")
-        .lists_in("stores", |_| Ok(Request::Store { ask: StoreAsk::List }))
+        .lists_in("stores", |_| Ok(Request::Store { ask: StoreRequest::List }))
         .returns(of::<StoreDoc>)
         .cli(&["store list"]),
     post("/v1/stores", "createStore", Owner)
         .summary("Create a secondary store")
         .sends(|it| {
             let NewStore { name, only_for } = it.body()?;
-            Ok(Request::Store { ask: StoreAsk::Create { name, only_for } })
+            Ok(Request::Store { ask: StoreRequest::Create { name, only_for } })
         })
         .accepts(of::<NewStore>)
         .returns(|it| it.variant::<StoreAnswer>("created"))

@@ -1,13 +1,13 @@
 //! The routes about an application's requests through the ingress.
 
 use axum::response::Response;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
 use quorate_control::protocol::{Reply, Request};
 use quorate_core::apps::values::Name;
 use serde::Deserialize;
 
 use super::apps::app;
-use crate::Front;
+use crate::ApiState;
 use crate::access::Caller;
 use crate::events::Events;
 use crate::extract::{QueryParams, Segment};
@@ -29,12 +29,17 @@ struct LogQuery {
 
 impl LogQuery {
     fn request(self, name: Name, follow: bool) -> Request {
-        app(AppAsk::AccessLog { name, lines: self.lines.unwrap_or(200), node: self.node, follow })
+        app(AppRequest::AccessLog {
+            name,
+            lines: self.lines.unwrap_or(200),
+            node: self.node,
+            follow,
+        })
     }
 }
 
 async fn follow(
-    state: Front,
+    state: ApiState,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<LogQuery>,
     caller: Caller,
@@ -46,7 +51,7 @@ async fn follow(
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/apps/{name}/traffic", "appTraffic", ReadAll)
         .summary("Get an application's request rate, errors and latency in the last ten minutes")
-        .sends(|it| Ok(app(AppAsk::Traffic { name: it.segment()? })))
+        .sends(|it| Ok(app(AppRequest::Traffic { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("traffic"))
         .cli(&["app traffic"]),
     get("/v1/apps/{name}/access-log", "accessLog", Owner)

@@ -1,7 +1,7 @@
 //! The routes of zones.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk, ZoneDoc};
+use quorate_control::protocol::zone::{ZoneAnswer, ZoneDoc, ZoneRequest};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::values::Span;
 use quorate_core::apps::zone::witness::Terms;
@@ -42,11 +42,11 @@ struct Witness {
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/zones", "listZones", ReadAll)
         .summary("List the applications that are replicated across zones")
-        .lists(|_| Ok(Request::Zone { ask: ZoneAsk::Status { name: None } }))
+        .lists(|_| Ok(Request::Zone { ask: ZoneRequest::Status { name: None } }))
         .returns(of::<ZoneDoc>),
     get("/v1/zones/{name}", "zoneStatus", ReadAll)
         .summary("Get an application's primary zone and replication lag")
-        .sends(|it| Ok(Request::Zone { ask: ZoneAsk::Status { name: Some(it.segment()?) } }))
+        .sends(|it| Ok(Request::Zone { ask: ZoneRequest::Status { name: Some(it.segment()?) } }))
         .returns(of::<ZoneDoc>)
         .cli(&["zone status"]),
     post("/v1/zones/{name}/promote", "promoteZone", Owner)
@@ -60,19 +60,19 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["zone promote"]),
     post("/v1/zones/{name}/invite", "inviteZone", Owner)
         .summary("Create the ticket with which another zone follows an application")
-        .sends(|it| Ok(Request::Zone { ask: ZoneAsk::Invite { name: it.segment()? } }))
+        .sends(|it| Ok(Request::Zone { ask: ZoneRequest::Invite { name: it.segment()? } }))
         .returns(|it| it.variant::<ZoneAnswer>("ticket"))
         .cli(&["zone invite"]),
     post("/v1/zones/{name}/part", "partZone", Owner)
         .summary("Stop replicating an application between zones")
-        .sends(|it| Ok(Request::Zone { ask: ZoneAsk::Part { name: it.segment()? } }))
+        .sends(|it| Ok(Request::Zone { ask: ZoneRequest::Part { name: it.segment()? } }))
         .returns(|it| it.variant::<ZoneAnswer>("done"))
         .cli(&["zone part"]),
     post("/v1/zone/follow", "followZone", Owner)
         .summary("Make this cluster a standby zone")
         .sends(|it| {
             let Follow { ticket, definition } = it.body()?;
-            Ok(Request::Zone { ask: ZoneAsk::Follow { ticket, definition } })
+            Ok(Request::Zone { ask: ZoneRequest::Follow { ticket, definition } })
         })
         .accepts(of::<Follow>)
         .returns(|it| it.variant::<ZoneAnswer>("done"))
@@ -82,7 +82,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .sends(|it| {
             let (Witness { ticket, ttl, lag }, usual) = (it.body()?, Terms::default());
             let terms = Terms { ttl: ttl.unwrap_or(usual.ttl), lag: lag.unwrap_or(usual.lag) };
-            Ok(Request::Zone { ask: ZoneAsk::Witness { ticket, terms } })
+            Ok(Request::Zone { ask: ZoneRequest::Witness { ticket, terms } })
         })
         .accepts(of::<Witness>)
         .returns(|it| it.variant::<ZoneAnswer>("done"))

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use clap::Args;
 use quorate_app_host::instances::exec::PIECE_BYTES;
 use quorate_app_host::terminal::encode_keys;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::deploy::ServiceAsk;
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
+use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
 use quorate_control::session::{Session, ended};
 use quorate_core::apps::values::Name;
@@ -53,7 +53,7 @@ pub(in crate::cli) async fn migrate(
     data: &Path,
     Migrate { name, command }: Migrate,
 ) -> Result<ExitCode, Failure> {
-    let request = AppAsk::Migrate { name, run: command };
+    let request = AppRequest::Migrate { name, run: command };
     let result = execute(data, request.clone()).await;
     // A refusal may name the node that can do it.
     let node = result.as_ref().err().and_then(|it| it.detail.get("node")?.as_str());
@@ -67,16 +67,18 @@ pub(in crate::cli) async fn run(data: &Path, name: Name, exec: Exec) -> Result<E
     let Exec { on: node, service, command: run, no_terminal, .. } = exec;
     let request = match service {
         _ if !no_terminal && terminal::is_present() => {
-            AppAsk::ExecInTerminal { name, run, node, service }
+            AppRequest::ExecInTerminal { name, run, node, service }
         }
-        Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
-        None => AppAsk::Exec { name, run, node },
+        Some(service) => {
+            AppRequest::Service { name, service, ask: StackServiceRequest::Exec { run } }
+        }
+        None => AppRequest::Exec { name, run, node },
     };
     execute(data, request).await
 }
 
-async fn execute(data: &Path, request: AppAsk) -> Result<ExitCode, Failure> {
-    let has_terminal = matches!(request, AppAsk::ExecInTerminal { .. });
+async fn execute(data: &Path, request: AppRequest) -> Result<ExitCode, Failure> {
+    let has_terminal = matches!(request, AppRequest::ExecInTerminal { .. });
     let mut session = Session::open_soon(data, true).await?;
     session.ask(wrap_request(request)).await?;
     let Some(Reply::App(AppAnswer::Executing { id, .. })) = session.next().await? else {
@@ -124,7 +126,7 @@ async fn send_input(
 ) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
     let mut send = async |bytes| {
-        session.last_reply(wrap_request(AppAsk::Input { id, bytes: Blob(bytes) })).await
+        session.last_reply(wrap_request(AppRequest::Input { id, bytes: Blob(bytes) })).await
     };
     loop {
         let mut read = spawn_blocking(|| {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
-use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::app::AppRequest;
 use quorate_control::protocol::{Failure, Request};
 use quorate_core::apps::program::secrets::SecretName;
 use quorate_platform::sys::{self, IsTerminal};
@@ -40,8 +40,8 @@ pub(in crate::cli) enum SecretCommand {
 
 pub(in crate::cli) fn request(command: SecretCommand) -> Result<Request, Failure> {
     Ok(wrap_request(match command {
-        SecretCommand::List => AppAsk::Secrets,
-        SecretCommand::Remove { name } => AppAsk::RemoveSecret { name },
+        SecretCommand::List => AppRequest::Secrets,
+        SecretCommand::Remove { name } => AppRequest::RemoveSecret { name },
         SecretCommand::Set { value: Some(_), .. } => {
             let message = "other users can see a command's arguments: give the value at the prompt, on standard input, or with --file";
             return Err(Failure::usage(message));
@@ -56,7 +56,7 @@ pub(in crate::cli) fn request(command: SecretCommand) -> Result<Request, Failure
                     input::read_secret(&file.unwrap_or_else(|| "-".into()), MAX_VALUE_BYTES as u64)?
                 }
             };
-            AppAsk::SetSecret { name, value: value.into() }
+            AppRequest::SetSecret { name, value: value.into() }
         }
     }))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::app::AppRequest;
 use quorate_core::apps::values::Name;
 
 use super::parse_point_in_time;
@@ -54,16 +54,16 @@ pub(in crate::cli) fn absolute(path: PathBuf) -> Result<String, Failure> {
 }
 
 impl VolumeCommand {
-    pub(in crate::cli) fn request(self) -> Result<AppAsk, Failure> {
+    pub(in crate::cli) fn request(self) -> Result<AppRequest, Failure> {
         Ok(match self {
-            VolumeCommand::Import { name, from, volume, overwrite } => AppAsk::ImportVolume {
+            VolumeCommand::Import { name, from, volume, overwrite } => AppRequest::ImportVolume {
                 name,
                 volume,
                 from: from.map(absolute).transpose()?,
                 overwrite,
             },
             VolumeCommand::Export { name, to, path, at, volume } => {
-                AppAsk::ExportVolume { name, volume, to: absolute(to)?, path, at_ms: at }
+                AppRequest::ExportVolume { name, volume, to: absolute(to)?, path, at_ms: at }
             }
         })
     }

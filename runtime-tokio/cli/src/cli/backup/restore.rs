@@ -7,7 +7,7 @@ use quorate_backup::{Listing, Manifest, Repository};
 use quorate_control::backup::increments::{self, RolledForward};
 use quorate_control::backup::{failure, stage};
 use quorate_control::protocol::backup::{
-    BackupAnswer, BackupAsk, IncrementsDoc, RestoreOptions, RestoreScope,
+    BackupAnswer, BackupRequest, IncrementsDoc, RestoreOptions, RestoreScope,
 };
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
@@ -105,8 +105,10 @@ async fn confirm(
     manifest: &Manifest,
     options: &mut RestoreOptions,
 ) -> Result<Session, Failure> {
-    let check =
-        BackupAsk::CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
+    let check = BackupRequest::CheckRestore {
+        scope: options.scope.clone(),
+        origin: manifest.origin.clone(),
+    };
     let mut session = ask(data, check).await?;
     while let Some(reply) = session.next().await? {
         if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
@@ -128,7 +130,7 @@ async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), 
         return Ok(());
     }
     let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut session = ask(data, BackupAsk::Hold { file }).await?;
+    let mut session = ask(data, BackupRequest::Hold { file }).await?;
     session.next().await?;
     holds.push(session);
     Ok(())
@@ -137,7 +139,7 @@ async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), 
 /// Lets the node restore the staged backup. Returns what is left to do, and what was left out.
 async fn apply(
     session: &mut Session,
-    request: BackupAsk,
+    request: BackupRequest,
     mut progress: Progress,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
     session.ask(Request::Backup { ask: request }).await?;
@@ -214,7 +216,7 @@ pub(super) async fn run(
         staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
     let _uploaded = link::current().map(|it| files::stage(it, staged.path())).transpose()?;
     let scope = options.scope.clone();
-    let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
+    let request = BackupRequest::Restore { file: stage::name_of(&staged), options };
     let (todo, left_out) = apply(&mut session, request, progress).await?;
     left.extend(todo);
     print::restored((&manifest, &location), &scope, (&left, &left_out), output)

@@ -3,7 +3,7 @@
 use std::io::{Seek, Write};
 use std::path::Path;
 
-use quorate_control::protocol::backup::{BackupAnswer, BackupAsk};
+use quorate_control::protocol::backup::{BackupAnswer, BackupRequest};
 use quorate_control::protocol::{Failure, Reply};
 use serde_json::json;
 
@@ -19,12 +19,12 @@ pub(in crate::cli) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let request = match command {
-        SnapshotCommand::Create { name } => BackupAsk::CreateSnapshot { app: name },
-        SnapshotCommand::List { name } => BackupAsk::ListSnapshots { app: name },
+        SnapshotCommand::Create { name } => BackupRequest::CreateSnapshot { app: name },
+        SnapshotCommand::List { name } => BackupRequest::ListSnapshots { app: name },
         SnapshotCommand::Export { name, file, database, id } => {
             return export(
                 data,
-                BackupAsk::ExportDatabase { app: name, database, id },
+                BackupRequest::ExportDatabase { app: name, database, id },
                 &file,
                 output,
             )
@@ -40,7 +40,7 @@ pub(in crate::cli) async fn run(
 
 async fn export(
     data: &Path,
-    request: BackupAsk,
+    request: BackupRequest,
     path: &Path,
     output: &mut Output,
 ) -> Result<(), Failure> {

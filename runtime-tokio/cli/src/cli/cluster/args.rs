@@ -13,7 +13,7 @@ use crate::cli::input::{blob, value_or_stdin};
 use crate::cli::output::{Output, OutputKind, Show};
 use crate::cli::text::{KEY_COLUMN, line, short};
 use quorate_control::protocol::cluster::{
-    Answer, Ask, GivenDoc, ReadDoc, SeatDoc, TargetDoc, TxnDoc,
+    Answer, ClusterRequest, GivenDoc, MemberRoleDoc, ReadDoc, TargetDoc, TxnDoc,
 };
 use quorate_control::protocol::{Failure, Request};
 use quorate_core::registry::kv::MAX_VALUE_BYTES;
@@ -357,25 +357,25 @@ const LOCAL_TIMEOUT_MS: u64 = 5_000;
 /// Converts a `quorate cluster` command into its control request.
 pub(in crate::cli) fn cluster_request(command: ClusterCommand) -> Request {
     match command {
-        ClusterCommand::Init => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Init),
+        ClusterCommand::Init => with_timeout_ms(LOCAL_TIMEOUT_MS, ClusterRequest::Init),
         ClusterCommand::Add { node, witness, learner, limit } => {
             let seat = match (witness, learner) {
-                (true, _) => SeatDoc::Witness,
-                (_, true) => SeatDoc::Learner,
-                _ => SeatDoc::Voter,
+                (true, _) => MemberRoleDoc::Witness,
+                (_, true) => MemberRoleDoc::Learner,
+                _ => MemberRoleDoc::Voter,
             };
-            with_timeout_ms(millis(limit.timeout), Ask::Add { node, seat })
+            with_timeout_ms(millis(limit.timeout), ClusterRequest::Add { node, seat })
         }
-        ClusterCommand::Remove { node, limit } => within(limit, Ask::Remove { node }),
-        ClusterCommand::Dissolve { limit } => within(limit, Ask::Dissolve),
+        ClusterCommand::Remove { node, limit } => within(limit, ClusterRequest::Remove { node }),
+        ClusterCommand::Dissolve { limit } => within(limit, ClusterRequest::Dissolve),
         ClusterCommand::Recover { without } => {
-            with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Recover { without })
+            with_timeout_ms(LOCAL_TIMEOUT_MS, ClusterRequest::Recover { without })
         }
-        ClusterCommand::Promote { node, limit } => within(limit, Ask::Promote { node }),
+        ClusterCommand::Promote { node, limit } => within(limit, ClusterRequest::Promote { node }),
         ClusterCommand::TransferLeader { node, limit } => {
-            within(limit, Ask::TransferLeader { to: node })
+            within(limit, ClusterRequest::TransferLeader { to: node })
         }
-        ClusterCommand::Status => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Status),
+        ClusterCommand::Status => with_timeout_ms(LOCAL_TIMEOUT_MS, ClusterRequest::Status),
     }
 }
 
@@ -383,26 +383,29 @@ pub(in crate::cli) fn cluster_request(command: ClusterCommand) -> Request {
 pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failure> {
     Ok(match command {
         RegCommand::Get { key, read: consistency, limit } => {
-            within(limit, Ask::Get { key: blob(key), read: read(consistency) })
+            within(limit, ClusterRequest::Get { key: blob(key), read: read(consistency) })
         }
         RegCommand::Put { key, value, prev_revision, with, limit } => {
             let given = GivenDoc { previous: prev_revision, fence: with.fence.map(Into::into) };
             let (key, value) = (blob(key), value_or_stdin(value, MAX_VALUE_BYTES)?);
-            within(limit, Ask::Put { key, value, lease: with.lease, given })
+            within(limit, ClusterRequest::Put { key, value, lease: with.lease, given })
         }
         RegCommand::Cas { key, expected, value, with, limit } => {
             let (key, expected, value) =
                 (blob(key), blob(expected), value_or_stdin(value, MAX_VALUE_BYTES)?);
             let fence = with.fence.map(Into::into);
-            within(limit, Ask::Cas { key, expected, value, lease: with.lease, fence })
+            within(limit, ClusterRequest::Cas { key, expected, value, lease: with.lease, fence })
         }
         RegCommand::Delete { key, prev_revision, fence, limit } => {
             let given = GivenDoc { previous: prev_revision, fence: fence.map(Into::into) };
-            within(limit, Ask::Delete { key: blob(key), given })
+            within(limit, ClusterRequest::Delete { key: blob(key), given })
         }
         RegCommand::List { prefix, limit, keys_only, read: consistency, deadline } => {
             let prefix = prefix.map_or_default(blob);
-            within(deadline, Ask::List { prefix, limit, keys_only, read: read(consistency) })
+            within(
+                deadline,
+                ClusterRequest::List { prefix, limit, keys_only, read: read(consistency) },
+            )
         }
         RegCommand::Watch { prefix, key, name, from, once: _ } => {
             let target = match (key, name) {
@@ -410,7 +413,7 @@ pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failur
                 (None, Some(name)) => TargetDoc::Name(blob(name)),
                 (None, None) => TargetDoc::Prefix(prefix.map_or_default(blob)),
             };
-            with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Watch { target, from })
+            with_timeout_ms(LOCAL_TIMEOUT_MS, ClusterRequest::Watch { target, from })
         }
         RegCommand::Txn { compare, then, otherwise, fence, limit } => {
             let steps = |steps: Vec<OsString>| {
@@ -422,15 +425,17 @@ pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failur
                 otherwise: steps(otherwise)?,
                 fence: fence.map(Into::into),
             };
-            within(limit, Ask::Txn(txn))
+            within(limit, ClusterRequest::Txn(txn))
         }
         RegCommand::Range(range) => {
             let (limit, read) = (range.deadline, read(range.read));
-            within(limit, Ask::Range { select: range.into(), read })
+            within(limit, ClusterRequest::Range { select: range.into(), read })
         }
         RegCommand::DeleteRange(delete) => within(delete.limit, delete.into()),
         RegCommand::WatchRange(watch) => with_timeout_ms(LOCAL_TIMEOUT_MS, watch.into()),
-        RegCommand::Compact { revision, limit } => within(limit, Ask::Compact { revision }),
+        RegCommand::Compact { revision, limit } => {
+            within(limit, ClusterRequest::Compact { revision })
+        }
         RegCommand::Limits(limits) => within(limits.limit, limits.into()),
         RegCommand::Import(_) => unreachable!("an import is not a single request"),
         RegCommand::Lease { command } => match command {
@@ -438,30 +443,37 @@ pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failur
                 let ttl_ms = millis(ttl);
                 within(
                     limit,
-                    id.map_or(Ask::Grant { ttl_ms }, |lease| Ask::GrantId { lease, ttl_ms }),
+                    id.map_or(ClusterRequest::Grant { ttl_ms }, |lease| ClusterRequest::GrantId {
+                        lease,
+                        ttl_ms,
+                    }),
                 )
             }
-            LeaseCommand::KeepAlive { lease, limit } => within(limit, Ask::KeepAlive { lease }),
-            LeaseCommand::Revoke { lease, limit } => within(limit, Ask::Revoke { lease }),
+            LeaseCommand::KeepAlive { lease, limit } => {
+                within(limit, ClusterRequest::KeepAlive { lease })
+            }
+            LeaseCommand::Revoke { lease, limit } => {
+                within(limit, ClusterRequest::Revoke { lease })
+            }
         },
     })
 }
 
 /// Builds the control request for `quorate stepdown`.
 pub(in crate::cli) fn step_down_request(StepDown { name, to, limit }: StepDown) -> Request {
-    with_timeout_ms(millis(limit.timeout), Ask::StepDown { name: blob(name), to })
+    with_timeout_ms(millis(limit.timeout), ClusterRequest::StepDown { name: blob(name), to })
 }
 
 /// Builds the control request for `quorate wait-leader`.
 pub(in crate::cli) fn wait_leader_request(WaitLeader { name, timeout }: WaitLeader) -> Request {
-    with_timeout_ms(millis(timeout), Ask::WaitLeader { name: blob(name) })
+    with_timeout_ms(millis(timeout), ClusterRequest::WaitLeader { name: blob(name) })
 }
 
-fn with_timeout_ms(timeout_ms: u64, request: Ask) -> Request {
+fn with_timeout_ms(timeout_ms: u64, request: ClusterRequest) -> Request {
     Request::Cluster { timeout_ms, ask: Box::new(request) }
 }
 
-fn within(limit: RequestTimeout, request: Ask) -> Request {
+fn within(limit: RequestTimeout, request: ClusterRequest) -> Request {
     with_timeout_ms(millis(limit.timeout), request)
 }
 
@@ -488,9 +500,9 @@ impl Show for Answer {
             ),
             Answer::Seated { node, seat } => {
                 let seat = match seat {
-                    SeatDoc::Voter => "is a voter",
-                    SeatDoc::Witness => "is a witness",
-                    SeatDoc::Learner => "is a learner",
+                    MemberRoleDoc::Voter => "is a voter",
+                    MemberRoleDoc::Witness => "is a witness",
+                    MemberRoleDoc::Learner => "is a learner",
                 };
                 writeln!(out, "{} {seat}", short(node))
             }

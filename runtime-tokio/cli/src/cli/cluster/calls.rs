@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc, HolderDoc, TargetDoc};
+use quorate_control::protocol::cluster::{Answer, ChangeDoc, ClusterRequest, HolderDoc, TargetDoc};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 use quorate_control::session::{Session, ended};
 use quorate_core::client::{Call, Response};
@@ -90,7 +90,7 @@ impl Calls {
 
 /// Returns the current holder of the lock `name`.
 pub(super) async fn holder(data: &Path, name: Blob) -> Result<Option<HolderDoc>, Failure> {
-    match NodeConnection::new(data).ask(Ask::Name { name }, BEST_EFFORT_TIMEOUT).await? {
+    match NodeConnection::new(data).ask(ClusterRequest::Name { name }, BEST_EFFORT_TIMEOUT).await? {
         Answer::Name { holder, .. } => Ok(holder),
         other => Err(unexpected(&other)),
     }
@@ -101,26 +101,28 @@ pub(super) fn millis(duration: Duration) -> u64 {
 }
 
 /// Translates a candidate's request, and returns it with its timeout.
-fn to_ask(asked: ClientRequest) -> (Ask, Duration) {
+fn to_ask(asked: ClientRequest) -> (ClusterRequest, Duration) {
     let limit = Duration::from_millis(asked.timeout_ms);
     let command = match asked.request {
-        cluster::Request::KeepAlive { lease } => return (Ask::KeepAlive { lease }, limit),
+        cluster::Request::KeepAlive { lease } => {
+            return (ClusterRequest::KeepAlive { lease }, limit);
+        }
         cluster::Request::Change(command) => command,
         other => unreachable!("a candidate whose watch never ends does not send {other:?}"),
     };
     match command {
-        Command::Grant { ttl_ms, .. } => (Ask::Grant { ttl_ms }, limit),
+        Command::Grant { ttl_ms, .. } => (ClusterRequest::Grant { ttl_ms }, limit),
         Command::Campaign { name, lease, priority, value } => {
             let (name, value) = (Blob(name.to_vec()), Blob(value.to_vec()));
-            (Ask::Campaign { name, lease, priority, value }, limit)
+            (ClusterRequest::Campaign { name, lease, priority, value }, limit)
         }
         Command::Release { name, token } => {
-            (Ask::Release { name: Blob(name.to_vec()), token }, REQUEST_TIMEOUT)
+            (ClusterRequest::Release { name: Blob(name.to_vec()), token }, REQUEST_TIMEOUT)
         }
         Command::Withdraw { name, lease } => {
-            (Ask::Withdraw { name: Blob(name.to_vec()), lease }, BEST_EFFORT_TIMEOUT)
+            (ClusterRequest::Withdraw { name: Blob(name.to_vec()), lease }, BEST_EFFORT_TIMEOUT)
         }
-        Command::Revoke { lease } => (Ask::Revoke { lease }, BEST_EFFORT_TIMEOUT),
+        Command::Revoke { lease } => (ClusterRequest::Revoke { lease }, BEST_EFFORT_TIMEOUT),
         other => unreachable!("a candidate does not send {other:?}"),
     }
 }
@@ -160,7 +162,8 @@ impl HolderWatch {
 
     async fn follow(&self) -> Result<std::convert::Infallible, Failure> {
         let mut line = NodeConnection::new(&self.data);
-        let read = line.ask(Ask::Name { name: self.name.clone() }, REQUEST_TIMEOUT).await;
+        let read =
+            line.ask(ClusterRequest::Name { name: self.name.clone() }, REQUEST_TIMEOUT).await;
         if read.as_ref().is_err_and(|failure| failure.code == Code::NotFound) {
             self.report(0, None).await;
         }
@@ -170,7 +173,7 @@ impl HolderWatch {
         };
         self.report(revision, holder).await;
         let (target, from) = (TargetDoc::Name(self.name.clone()), Some(revision + 1));
-        let session = line.send(Ask::Watch { target, from }, REQUEST_TIMEOUT).await?;
+        let session = line.send(ClusterRequest::Watch { target, from }, REQUEST_TIMEOUT).await?;
         while let Some(reply) = session.next().await? {
             if let Reply::Cluster(Answer::Change(ChangeDoc::Name { revision, holder, .. })) = reply
             {
@@ -215,7 +218,7 @@ impl NodeConnection {
     /// period.
     pub(in crate::cli) async fn ask(
         &mut self,
-        request: Ask,
+        request: ClusterRequest,
         limit: Duration,
     ) -> Result<Answer, Failure> {
         let answered = {
@@ -237,7 +240,11 @@ impl NodeConnection {
         }
     }
 
-    async fn ask_once(&mut self, request: Ask, limit: Duration) -> Result<Answer, Failure> {
+    async fn ask_once(
+        &mut self,
+        request: ClusterRequest,
+        limit: Duration,
+    ) -> Result<Answer, Failure> {
         let session = self.send(request, limit).await?;
         let mut answer = None;
         while let Some(reply) = session.next().await? {
@@ -248,7 +255,11 @@ impl NodeConnection {
         answer.ok_or_else(ended)
     }
 
-    async fn send(&mut self, request: Ask, limit: Duration) -> Result<&mut Session, Failure> {
+    async fn send(
+        &mut self,
+        request: ClusterRequest,
+        limit: Duration,
+    ) -> Result<&mut Session, Failure> {
         let session = match self.session.take() {
             Some(session) => session,
             None => Session::open(&self.data, true).await?,

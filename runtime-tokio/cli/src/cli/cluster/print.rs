@@ -6,7 +6,7 @@ use crate::cli::output::Output;
 use crate::cli::text::{KEY_COLUMN, size};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::cluster::{
-    ChangeDoc, ClusterDoc, HolderDoc, KeyDoc, OutcomeDoc, SeatDoc, SeatedDoc,
+    ChangeDoc, ClusterDoc, ClusterMemberDoc, HolderDoc, KeyDoc, MemberRoleDoc, OutcomeDoc,
 };
 
 use quorate_control::protocol::ranges::{EtcdDoc, ExternalDoc, UsageDoc};
@@ -160,7 +160,7 @@ pub(super) fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Res
             None => format!("{}{behind}", status.revision),
         },
     );
-    let voters = status.members.iter().filter(|member| member.seat != SeatDoc::Learner);
+    let voters = status.members.iter().filter(|member| member.seat != MemberRoleDoc::Learner);
     let (voters, all) = (voters.count(), status.members.len());
     row("members", format!("{all} ({voters} voting, quorum {})", voters / 2 + 1));
     for member in &status.members {
@@ -252,12 +252,12 @@ fn level(status: &ClusterDoc) -> String {
     }
 }
 
-fn member_row(status: &ClusterDoc, member: &SeatedDoc) -> String {
+fn member_row(status: &ClusterDoc, member: &ClusterMemberDoc) -> String {
     let seat = match (member.seat, member.aspires) {
-        (SeatDoc::Voter, _) => "voter",
-        (SeatDoc::Witness, _) => "witness",
-        (SeatDoc::Learner, true) => "joining as voter",
-        (SeatDoc::Learner, false) => "learner",
+        (MemberRoleDoc::Voter, _) => "voter",
+        (MemberRoleDoc::Witness, _) => "witness",
+        (MemberRoleDoc::Learner, true) => "joining as voter",
+        (MemberRoleDoc::Learner, false) => "learner",
     };
     let mut notes = Vec::new();
     if status.leader.as_deref() == Some(&member.node) {

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc};
+use quorate_control::protocol::app::{AppAnswer, AppDoc, AppRequest};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::values::Name;
@@ -70,7 +70,7 @@ fn name_in(path: &Path) -> Result<Name, Failure> {
 
 async fn applications(data: &Path) -> Result<Vec<AppDoc>, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(wrap_request(AppAsk::Status { name: None })).await?;
+    session.ask(wrap_request(AppRequest::Status { name: None })).await?;
 
     let mut all = Vec::new();
     while let Some(reply) = session.next().await? {

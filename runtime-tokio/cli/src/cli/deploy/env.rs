@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::app::AppRequest;
 use quorate_control::protocol::deploy::StackUpload;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Origin;
@@ -226,7 +226,7 @@ async fn change(
     let mut origin = Origin::default();
     origin.author = link::person();
     let definition = Box::new(definition);
-    let request = AppAsk::DeployStack { definition, upload, origin, expected, dry_run: false };
+    let request = AppRequest::DeployStack { definition, upload, origin, expected, dry_run: false };
     match super::submit(data, request, out).await? {
         Some(number) => super::follow(data, name, Some(number), out).await,
         None => Ok(()),

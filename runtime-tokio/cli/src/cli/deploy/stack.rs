@@ -8,7 +8,7 @@ mod inputs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
 use quorate_control::protocol::deploy::StackUpload;
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
@@ -169,7 +169,7 @@ pub(super) async fn recall(data: &Path, name: &Name) -> Result<(Earlier, bool), 
     }
 
     let mut session = Session::open_soon(data, true).await?;
-    let reply = session.last_reply(wrap_request(AppAsk::Project { name: name.clone() })).await;
+    let reply = session.last_reply(wrap_request(AppRequest::Project { name: name.clone() })).await;
     session.close().await?;
     let doc = match reply {
         Ok(Some(Reply::App(AppAnswer::Project(doc)))) => doc,
@@ -194,7 +194,7 @@ async fn prepare(
     paths: &[PathBuf],
     options: &StackOptions,
     dry_run: bool,
-) -> Result<(Name, AppAsk), Failure> {
+) -> Result<(Name, AppRequest), Failure> {
     let compose = Compose::find().map_err(failure)?;
     let mut files = Files::new(paths).map_err(failure)?;
     let mut inputs =
@@ -248,7 +248,7 @@ async fn prepare(
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     let origin = origin::of(&files.checkout.directory.join(USUAL_NAMES[0]));
     let definition = Box::new(definition);
-    Ok((name, AppAsk::DeployStack { definition, upload, origin, expected, dry_run }))
+    Ok((name, AppRequest::DeployStack { definition, upload, origin, expected, dry_run }))
 }
 
 /// A stack stays the project that it began as, whatever a later checkout's directory is called.

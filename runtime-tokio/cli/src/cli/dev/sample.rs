@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::app::AppRequest;
 use quorate_control::protocol::{Failure, Request};
 use quorate_control::session::Session;
 use serde_json::json;
@@ -31,7 +31,7 @@ pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
         "database": { "main": { "path": "main.db" } },
     });
     let definition = serde_json::from_value(definition).map_err(|error| failed(&error))?;
-    let ask = Box::new(AppAsk::Apply { definition, without: Vec::new(), expected: None });
+    let ask = Box::new(AppRequest::Apply { definition, without: Vec::new(), expected: None });
     let mut session = Session::open(data, true).await?;
     session.last_reply(Request::App { timeout_ms: TIMEOUT_MS, ask }).await?;
     Ok(())

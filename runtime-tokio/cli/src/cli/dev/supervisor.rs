@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate_control::dev::{LOCK, request};
 use quorate_control::owner::sign_in_link;
-use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
+use quorate_control::protocol::dev::{DevNodeDoc, DevRequest};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_control::{lines, socket};
@@ -105,7 +105,7 @@ pub(super) async fn run(
 
 /// Stops the cluster in `dir`, and returns once another can start there.
 pub(super) async fn stop(dir: &Path, output: &mut Output) -> Result<(), Failure> {
-    let mut nodes = request(dir, &DevAsk::Stop).await?;
+    let mut nodes = request(dir, &DevRequest::Stop).await?;
     let lock = File::open(dir.join(LOCK)).map_err(at(dir))?;
     while let Err(error) = lock.try_lock() {
         match error {
@@ -159,7 +159,7 @@ async fn serve(
     has_sample: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    show(&apply(nodes, DevAsk::Heal).await?, output)?;
+    show(&apply(nodes, DevRequest::Heal).await?, output)?;
     if has_sample {
         sample::apply(&nodes[0].data).await?;
     }
@@ -177,7 +177,7 @@ async fn serve(
         let Ok((stream, _)) = listener.accept().await else { continue };
         let mut stream = BufReader::new(stream);
         if let Ok(Ok(Some(operation))) = timeout(CLIENT_TIMEOUT, lines::read(&mut stream)).await {
-            let is_last = matches!(operation, DevAsk::Stop);
+            let is_last = matches!(operation, DevRequest::Stop);
             // The client may have been interrupted.
             let _ = lines::write(&mut stream, &apply(nodes, operation).await).await;
             if is_last {
@@ -187,7 +187,7 @@ async fn serve(
     }
 }
 
-async fn apply(nodes: &mut [DevNode], operation: DevAsk) -> Result<Vec<DevNodeDoc>, Failure> {
+async fn apply(nodes: &mut [DevNode], operation: DevRequest) -> Result<Vec<DevNodeDoc>, Failure> {
     if operation.node().is_some_and(|name| !NAMES.contains(&name)) {
         return Err(Failure::not_found("the nodes are n1, n2 and n3"));
     }
@@ -195,12 +195,12 @@ async fn apply(nodes: &mut [DevNode], operation: DevAsk) -> Result<Vec<DevNodeDo
     let mut started = Vec::new();
     for node in nodes.iter_mut() {
         match &operation {
-            DevAsk::Kill(name) if name == node.name => node.kill().await,
-            DevAsk::Start(name) if name == node.name => started.extend(node.start()?),
-            DevAsk::Pause(name) if name == node.name => node.pause(true)?,
-            DevAsk::Resume(name) if name == node.name => node.pause(false)?,
-            DevAsk::Partition(name) if name == node.name => node.partition(true).await?,
-            DevAsk::Heal => {
+            DevRequest::Kill(name) if name == node.name => node.kill().await,
+            DevRequest::Start(name) if name == node.name => started.extend(node.start()?),
+            DevRequest::Pause(name) if name == node.name => node.pause(true)?,
+            DevRequest::Resume(name) if name == node.name => node.pause(false)?,
+            DevRequest::Partition(name) if name == node.name => node.partition(true).await?,
+            DevRequest::Heal => {
                 started.extend(node.start()?);
                 node.pause(false)?;
                 if node.partitioned {
@@ -212,7 +212,7 @@ async fn apply(nodes: &mut [DevNode], operation: DevAsk) -> Result<Vec<DevNodeDo
     }
     let until = Instant::now() + NODE_TIMEOUT;
     // After `heal`, every node must also be connected to both others.
-    let links = if matches!(operation, DevAsk::Heal) { 2 } else { 0 };
+    let links = if matches!(operation, DevRequest::Heal) { 2 } else { 0 };
     if links > 0 {
         started = NAMES.into();
     }

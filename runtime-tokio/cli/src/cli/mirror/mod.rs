@@ -18,7 +18,7 @@ use super::settings::flags::Serve;
 use super::settings::values::quota as parse_quota;
 use super::text::short;
 use super::up;
-use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk};
+use quorate_control::protocol::mirror::{MirrorAnswer, MirrorRequest};
 use quorate_control::protocol::{Failure, Request};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -141,24 +141,28 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let request = match command {
         MirrorCommand::Serve(serve) => return up::run(data, serve.0, output).await,
-        MirrorCommand::Status { owner, store } => MirrorAsk::Status { owner, store },
+        MirrorCommand::Status { owner, store } => MirrorRequest::Status { owner, store },
         MirrorCommand::Trust { node, quota, remove } => {
-            MirrorAsk::Trust { node, quota_bytes: quota, trusted: !remove }
+            MirrorRequest::Trust { node, quota_bytes: quota, trusted: !remove }
         }
-        MirrorCommand::Token { node: None, .. } => MirrorAsk::Tokens,
-        MirrorCommand::Token { node: Some(node), revoke: true, .. } => MirrorAsk::TakeBack { node },
+        MirrorCommand::Token { node: None, .. } => MirrorRequest::Tokens,
+        MirrorCommand::Token { node: Some(node), revoke: true, .. } => {
+            MirrorRequest::TakeBack { node }
+        }
         MirrorCommand::Token { node: Some(node), quota, expires, .. } => {
             let lifetime_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
-            MirrorAsk::Token { node, quota_bytes: quota, lifetime_ms }
+            MirrorRequest::Token { node, quota_bytes: quota, lifetime_ms }
         }
         MirrorCommand::Use { mirror, priority, stores, all_stores, plaintext } => {
-            MirrorAsk::Use { mirror, priority, stores, all_stores, plaintext }
+            MirrorRequest::Use { mirror, priority, stores, all_stores, plaintext }
         }
-        MirrorCommand::Backup { folder } => MirrorAsk::Backup { folder: backup_folder(&folder)? },
-        MirrorCommand::List => MirrorAsk::List,
-        MirrorCommand::Renew { mirror } => MirrorAsk::Renew { mirror },
-        MirrorCommand::Delete { store, at } => MirrorAsk::Delete { store, mirror: at },
-        MirrorCommand::Audit { mirror } => MirrorAsk::Audit { mirror },
+        MirrorCommand::Backup { folder } => {
+            MirrorRequest::Backup { folder: backup_folder(&folder)? }
+        }
+        MirrorCommand::List => MirrorRequest::List,
+        MirrorCommand::Renew { mirror } => MirrorRequest::Renew { mirror },
+        MirrorCommand::Delete { store, at } => MirrorRequest::Delete { store, mirror: at },
+        MirrorCommand::Audit { mirror } => MirrorRequest::Audit { mirror },
     };
     ask(data, Request::Mirror { ask: request }, output).await
 }
@@ -175,9 +179,9 @@ fn backup_folder(folder: &Path) -> Result<PathBuf, Failure> {
 /// Converts a `quorate gc` command into its control request.
 pub(super) fn gc_request(command: GcCommand) -> Request {
     let request = match command {
-        GcCommand::Plan(Until { low }) => MirrorAsk::Plan { low_bytes: low },
-        GcCommand::Run(Until { low }) => MirrorAsk::Collect { low_bytes: low },
-        GcCommand::History => MirrorAsk::History,
+        GcCommand::Plan(Until { low }) => MirrorRequest::Plan { low_bytes: low },
+        GcCommand::Run(Until { low }) => MirrorRequest::Collect { low_bytes: low },
+        GcCommand::History => MirrorRequest::History,
     };
     Request::Mirror { ask: request }
 }

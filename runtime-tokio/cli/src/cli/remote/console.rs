@@ -9,7 +9,7 @@ use std::thread;
 
 use clap::Args;
 use quorate_control::owner::sign_in_link;
-use quorate_control::protocol::token::{TokenAnswer, TokenAsk};
+use quorate_control::protocol::token::{TokenAnswer, TokenRequest};
 use quorate_control::protocol::{Blob, Failure, OUTDATED, Reply, Request};
 use quorate_control::session::{Session, ended};
 use serde_json::json;
@@ -75,7 +75,7 @@ pub(in crate::cli) async fn create_code(
     data: &Path,
     token: Option<String>,
 ) -> Result<(String, String), Failure> {
-    let request = Request::Token { ask: TokenAsk::SignIn { token } };
+    let request = Request::Token { ask: TokenRequest::SignIn { token } };
     match Session::open_soon(data, true).await?.last_reply(request).await? {
         Some(Reply::Token(TokenAnswer::SignIn { url, code })) => Ok((url, code)),
         _ => Err(ended()),
@@ -83,7 +83,7 @@ pub(in crate::cli) async fn create_code(
 }
 
 async fn create_token(data: &Path) -> Result<String, Failure> {
-    let ask = TokenAsk::Create {
+    let ask = TokenRequest::Create {
         name: link::person(),
         prefix: Blob::default(),
         read_only: false,

@@ -19,8 +19,8 @@ use crate::cli::destination::{self, Readers};
 use crate::cli::input::read;
 use crate::cli::output::Output;
 use crate::cli::request::ask;
-use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk};
-use quorate_control::protocol::{Failure, NameAsk, Reply, Request};
+use quorate_control::protocol::rollout::{RolloutAnswer, RolloutRequest};
+use quorate_control::protocol::{Failure, NameRequest, Reply, Request};
 use quorate_control::rollout::now_s;
 use quorate_control::session::Session;
 
@@ -113,7 +113,7 @@ pub(super) async fn run(
         MaintainersCommand::Sign { file, key } => sign(data, &file, &key, output),
         MaintainersCommand::Adopt { file } => {
             let ProposalFile { succession, .. } = ProposalFile::read(&file)?;
-            let adopt = RolloutAsk::Adopt { succession: Box::new(succession) };
+            let adopt = RolloutRequest::Adopt { succession: Box::new(succession) };
             ask(data, Request::Rollout { ask: adopt }, output).await
         }
     }
@@ -133,7 +133,7 @@ pub(super) async fn maintainer(data: &Path, who: &str) -> Result<PublicKey, Fail
         Err(_) => {}
     }
     let mut session = Session::open_soon(data, false).await?;
-    session.ask(Request::Names { ask: NameAsk::List }).await?;
+    session.ask(Request::Names { ask: NameRequest::List }).await?;
     let mut found = Vec::new();
     while let Some(reply) = session.next().await? {
         if let Reply::Name { who: key, name } = reply
@@ -172,7 +172,7 @@ async fn propose(
         return Err(Failure::refused(message));
     }
     let mut session = Session::open_soon(data, true).await?;
-    let reply = session.last_reply(Request::Rollout { ask: RolloutAsk::Maintainers }).await?;
+    let reply = session.last_reply(Request::Rollout { ask: RolloutRequest::Maintainers }).await?;
     let Some(Reply::Rollout(RolloutAnswer::Maintainers { network, current })) = reply else {
         return Err(Failure::failed("the node did not return the current maintainers"));
     };

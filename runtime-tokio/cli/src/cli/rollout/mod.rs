@@ -23,7 +23,7 @@ use super::output::{Output, Show};
 use super::request::ask;
 use super::text::short;
 use args::{KeysCommand, MaintainersCommand, RelayArgs, Rollback, Sign, Verify};
-use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk};
+use quorate_control::protocol::rollout::{RolloutAnswer, RolloutRequest};
 use quorate_control::protocol::{Failure, Request};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -109,14 +109,14 @@ pub(super) async fn run(
             return maintainers::run(data, command, output).await;
         }
         RolloutCommand::Verify(certificate) => return verify::verify(&certificate, output),
-        RolloutCommand::Status { version } => RolloutAsk::Status { version },
-        RolloutCommand::Certificate { version } => RolloutAsk::Certificate { version },
-        RolloutCommand::Watch { once: _ } => RolloutAsk::Watch,
-        RolloutCommand::Hold => RolloutAsk::Hold,
-        RolloutCommand::Resume => RolloutAsk::Resume,
-        RolloutCommand::Retry { version } => RolloutAsk::Retry { version },
-        RolloutCommand::Away { node } => RolloutAsk::Away { node, away: true },
-        RolloutCommand::Back { node } => RolloutAsk::Away { node, away: false },
+        RolloutCommand::Status { version } => RolloutRequest::Status { version },
+        RolloutCommand::Certificate { version } => RolloutRequest::Certificate { version },
+        RolloutCommand::Watch { once: _ } => RolloutRequest::Watch,
+        RolloutCommand::Hold => RolloutRequest::Hold,
+        RolloutCommand::Resume => RolloutRequest::Resume,
+        RolloutCommand::Retry { version } => RolloutRequest::Retry { version },
+        RolloutCommand::Away { node } => RolloutRequest::Away { node, away: true },
+        RolloutCommand::Back { node } => RolloutRequest::Away { node, away: false },
     };
     ask(data, Request::Rollout { ask: request }, output).await
 }

@@ -18,7 +18,7 @@ use super::maintainers::maintainer;
 use super::transport::{Transports, deadline};
 use crate::cli::input::{path_of, read};
 use crate::cli::output::{Output, note};
-use quorate_control::protocol::rollout::{ProposalDoc, RolloutAnswer, RolloutAsk, RolloutDoc};
+use quorate_control::protocol::rollout::{ProposalDoc, RolloutAnswer, RolloutDoc, RolloutRequest};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::rollout::{now_s, parse_version};
 use quorate_control::session::Session;
@@ -182,7 +182,9 @@ fn rollback_proposal(
 /// Fetches the rollout status from the running node.
 async fn fetch_status(data: &Path) -> Result<RolloutDoc, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    match session.last_reply(Request::Rollout { ask: RolloutAsk::Status { version: None } }).await?
+    match session
+        .last_reply(Request::Rollout { ask: RolloutRequest::Status { version: None } })
+        .await?
     {
         Some(Reply::Rollout(RolloutAnswer::Standing(status))) => Ok(*status),
         _ => Err(Failure::failed("the node did not return its rollout status")),

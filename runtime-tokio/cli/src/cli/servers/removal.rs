@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::values::Name;
@@ -219,7 +219,7 @@ fn infer_node(
 async fn limit_copies(target: Target, servers: u32) -> Result<(), Failure> {
     let data = link::open(target, true)?;
     let mut session = Session::open(&data, true).await?;
-    session.ask(wrap_request(AppAsk::LimitCopies { nodes: servers })).await?;
+    session.ask(wrap_request(AppRequest::LimitCopies { nodes: servers })).await?;
     while let Some(reply) = session.next().await? {
         if let Reply::App(AppAnswer::Done { name, .. }) = reply {
             note(&format!(

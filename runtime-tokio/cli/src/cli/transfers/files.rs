@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::{AppAnswer, AppRequest};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::record::State;
@@ -53,17 +53,17 @@ fn copy(from: impl Read, to: &mut dyn io::Write, size: Option<u64>) -> io::Resul
 pub(in crate::cli) async fn ask_with_files(
     link: &Link,
     data: &Path,
-    mut request: AppAsk,
+    mut request: AppRequest,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    if let AppAsk::Restore { name, .. }
-    | AppAsk::ExportStack { name, .. }
-    | AppAsk::ExportVolume { name, .. } = &request
+    if let AppRequest::Restore { name, .. }
+    | AppRequest::ExportStack { name, .. }
+    | AppRequest::ExportVolume { name, .. } = &request
     {
         prefer_primary(link, data, name).await?;
     }
     match &mut request {
-        AppAsk::ExportStack { to, .. } | AppAsk::ExportVolume { to, .. } => {
+        AppRequest::ExportStack { to, .. } | AppRequest::ExportVolume { to, .. } => {
             let local = PathBuf::from(&*to);
             if local.symlink_metadata().is_ok() {
                 return Err(Failure::refused(format!("{to} already exists: choose another name")));
@@ -74,8 +74,8 @@ pub(in crate::cli) async fn ask_with_files(
             ask(data, wrap_request(request), out).await?;
             download(link, &directory, &local)
         }
-        AppAsk::ImportVolume { from: Some(from), .. }
-        | AppAsk::Restore { from: Some(from), .. } => {
+        AppRequest::ImportVolume { from: Some(from), .. }
+        | AppRequest::Restore { from: Some(from), .. } => {
             // A sandboxed node has a /var/tmp of its own.
             let mut held = link.server().start(HOLD_DIRECTORY, &[link.data(), link.data()])?;
             *from = upload(link, from.as_ref(), &held.line()?)?;
@@ -89,7 +89,7 @@ pub(in crate::cli) async fn ask_with_files(
 async fn prefer_primary(link: &Link, data: &Path, name: &Name) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
     let status =
-        session.last_reply(wrap_request(AppAsk::Status { name: Some(name.clone()) })).await?;
+        session.last_reply(wrap_request(AppRequest::Status { name: Some(name.clone()) })).await?;
     if let Some(Reply::App(AppAnswer::App(app))) = status {
         let ready = app.instances.iter().find(|it| it.state == State::Ready);
         ready.inspect(|it| link.prefer(&it.node));

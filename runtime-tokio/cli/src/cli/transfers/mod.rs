@@ -5,8 +5,8 @@ pub(super) mod files;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_control::protocol::app::AppAsk;
-use quorate_control::protocol::deploy::ServiceAsk;
+use quorate_control::protocol::app::AppRequest;
+use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_control::protocol::{Code, Failure};
 use tokio::time::sleep;
 
@@ -21,14 +21,17 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 /// A log that is being followed continues on another server if this one fails.
 pub(in crate::cli) async fn ask_app(
     data: &Path,
-    mut request: AppAsk,
+    mut request: AppRequest,
     out: &mut Output,
 ) -> Result<(), Failure> {
     let Some(link) = link::current() else { return ask(data, wrap_request(request), out).await };
     loop {
         let result = Box::pin(ask_with_files(link, data, request.clone(), out)).await;
-        let (AppAsk::Logs { follow: true, lines, .. }
-        | AppAsk::Service { ask: ServiceAsk::Logs { follow: true, lines, .. }, .. }) = &mut request
+        let (AppRequest::Logs { follow: true, lines, .. }
+        | AppRequest::Service {
+            ask: StackServiceRequest::Logs { follow: true, lines, .. },
+            ..
+        }) = &mut request
         else {
             return result;
         };

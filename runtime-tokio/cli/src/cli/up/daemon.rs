@@ -13,7 +13,7 @@ use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
 use quorate_control::backup_state::Backups;
 use quorate_control::failures::{data_dir_failure, store_failure};
-use quorate_control::handles::{EtcdStats, Hosted, Provers};
+use quorate_control::handles::{EtcdStats, NodeHandles, Provers};
 use quorate_control::joining::{self, Joining};
 use quorate_control::owner::Owner;
 use quorate_control::protocol::{Code, Failure};
@@ -202,17 +202,17 @@ impl Daemon {
         signals: &mut StopSignals,
         (server, listener, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
-        let backing_up = background(backup::serve(self.hosted(data)));
-        let auditing = background(audit::serve(self.hosted(data), audit_keep));
-        let reporting = background(quorate_control::serve_health(self.hosted(data)));
-        let restoring = background(quorate_control::serve_restores(self.hosted(data)));
+        let backing_up = background(backup::serve(self.handles(data)));
+        let auditing = background(audit::serve(self.handles(data), audit_keep));
+        let reporting = background(quorate_control::serve_health(self.handles(data)));
+        let restoring = background(quorate_control::serve_restores(self.handles(data)));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
             background(apps.handle().trace_moves(moves))
         });
-        let mut scrubbing = background(scrub::serve(self.hosted(data)));
-        let joining = joining::run(self.hosted(data), self.joining.clone());
-        let duplicated = address::watch_for_original(self.hosted(data), original);
+        let mut scrubbing = background(scrub::serve(self.handles(data)));
+        let joining = joining::run(self.handles(data), self.joining.clone());
+        let duplicated = address::watch_for_original(self.handles(data), original);
         let Daemon { running, mut rollout, mut mirroring, storing, stores, node, .. } = self;
         let Daemon { apps, serving, events, provers, scrubber, .. } = self;
         let closed = tokio_util::sync::CancellationToken::new();
@@ -276,8 +276,8 @@ impl Daemon {
     }
 
     /// Returns the handles that the control socket and the HTTP API need to serve requests.
-    pub(super) fn hosted(&self, data: &Path) -> Hosted {
-        Hosted {
+    pub(super) fn handles(&self, data: &Path) -> NodeHandles {
+        NodeHandles {
             node: self.node.clone(),
             data: data.to_owned(),
             running: true,

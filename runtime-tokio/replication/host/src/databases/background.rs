@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::all::Context;
 use super::file::FileReport;
-use super::host::ReplicaEdge;
+use super::host::ReplicaDelegate;
 use super::job::Job;
 use super::{DatabaseSpec, NodeContext, pages, run_job};
 
@@ -36,7 +36,7 @@ pub(super) struct BackgroundTasks<'a> {
     pub(super) node_context: &'a NodeContext,
     pub(super) spec: &'a DatabaseSpec,
     pub(super) room: &'a str,
-    pub(super) handle: &'a Handle<ReplicaEdge>,
+    pub(super) handle: &'a Handle<ReplicaDelegate>,
     pub(super) jobs: &'a Sender<Job>,
     pub(super) found: &'a watch::Sender<FileReport>,
     pub(super) context: &'a watch::Receiver<Context>,
@@ -135,7 +135,8 @@ impl BackgroundTasks<'_> {
         let mut transfers = SortedMap::new();
 
         while let Some((peer, stream)) = incoming.next().await {
-            let is_peer = self.handle.with_edge(move |edge, _| edge.peers.contains(&peer)).await;
+            let is_peer =
+                self.handle.with_delegate(move |delegate, _| delegate.peers.contains(&peer)).await;
             if is_peer != Ok(true) {
                 continue;
             }
@@ -173,13 +174,14 @@ impl BackgroundTasks<'_> {
             }
 
             let before = std::mem::replace(&mut dialled, now.clone());
-            let align = move |edge: &mut ReplicaEdge, actions: &mut Actions<'_, ReplicaMachine>| {
-                for removed in edge.peers.difference(&peers) {
+            let align = move |delegate: &mut ReplicaDelegate,
+                              actions: &mut Actions<'_, ReplicaMachine>| {
+                for removed in delegate.peers.difference(&peers) {
                     actions.undial(*removed);
                     actions
                         .disconnect(*removed, "the peer no longer has a replica of this database");
                 }
-                edge.peers = peers;
+                delegate.peers = peers;
                 for (peer, address) in now {
                     if before.get(&peer) != Some(&address) {
                         actions.undial(peer);
@@ -187,7 +189,7 @@ impl BackgroundTasks<'_> {
                     }
                 }
             };
-            if self.handle.with_edge(align).await.is_err() {
+            if self.handle.with_delegate(align).await.is_err() {
                 return;
             }
 

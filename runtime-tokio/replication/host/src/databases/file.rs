@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::damage::DamageReporter;
 use super::disk::DatabaseDisk;
 use super::errors::{DatabaseError, Result};
-use super::host::{ReplicaEdge, body_bytes};
+use super::host::{ReplicaDelegate, body_bytes};
 use super::job::{Job, Reply};
 use super::mark::UNSYNCED_WARNING;
 use super::{quarantine, staged};
@@ -28,9 +28,9 @@ use super::{quarantine, staged};
 /// The disk and the handles that the file thread uses.
 pub(super) struct FileThread {
     pub(super) disk: DatabaseDisk,
-    pub(super) handle: Handle<ReplicaEdge>,
+    pub(super) handle: Handle<ReplicaDelegate>,
     pub(super) runtime: tokio::runtime::Handle,
-    /// See [`ReplicaEdge::waiting`].
+    /// See [`ReplicaDelegate::waiting`].
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) found: watch::Sender<FileReport>,
     pub(super) damage: DamageReporter,
@@ -159,12 +159,12 @@ impl FileThread {
         Ok(staged::remove_if_abandoned(&self.disk.folder)?)
     }
 
-    fn tell_edge(
+    fn tell_delegate(
         &self,
-        act: impl FnOnce(&mut ReplicaEdge, &mut Actions<'_, ReplicaMachine>) + Send + 'static,
+        act: impl FnOnce(&mut ReplicaDelegate, &mut Actions<'_, ReplicaMachine>) + Send + 'static,
     ) {
         // The host may already have stopped.
-        let _ = self.runtime.block_on(self.handle.tell_edge(act));
+        let _ = self.runtime.block_on(self.handle.tell_delegate(act));
     }
 }
 
@@ -187,7 +187,7 @@ impl Host<DatabaseError> for FileThread {
         &mut self,
         query: impl FnOnce(&ReplicaMachine, &ReplicaLog) -> T + Send + 'static,
     ) -> Result<T> {
-        let query = self.handle.query(|machine, edge| query(machine, &edge.log));
+        let query = self.handle.query(|machine, delegate| query(machine, &delegate.log));
         Ok(self.runtime.block_on(query)?)
     }
 
@@ -203,7 +203,7 @@ impl Host<DatabaseError> for FileThread {
         match notice {
             Notice::Status(status) => {
                 self.found.send_modify(|found| found.status = status.clone());
-                self.tell_edge(|edge, _| edge.set_file_status(status));
+                self.tell_delegate(|delegate, _| delegate.set_file_status(status));
             }
             Notice::Quarantined(file) => {
                 warn!(file = %file.display(), "quarantined a database that diverged from the other replicas");
@@ -212,8 +212,12 @@ impl Host<DatabaseError> for FileThread {
             Notice::UnsyncedCommits => {
                 warn!(file = %self.disk.path.display(), "{UNSYNCED_WARNING}");
             }
-            Notice::Applied(applied) => self.tell_edge(move |edge, actions| {
-                edge.log.trim(applied).into_iter().for_each(|position| actions.forget(position));
+            Notice::Applied(applied) => self.tell_delegate(move |delegate, actions| {
+                delegate
+                    .log
+                    .trim(applied)
+                    .into_iter()
+                    .for_each(|position| actions.forget(position));
             }),
         }
     }

@@ -34,7 +34,7 @@ use tracing::warn;
 use super::background::BackgroundTasks;
 use super::damage::DamageReporter;
 use super::errors::{DatabaseError, Result};
-use super::host::ReplicaEdge;
+use super::host::ReplicaDelegate;
 use super::job::Job;
 use super::pages::disk_space;
 use super::replica::{LocalReplica, is_listed};
@@ -234,7 +234,7 @@ impl BackgroundTasks<'_> {
     /// linearizable read of the registry, because a partitioned node cannot know it.
     async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
         let me = self.node_context.node.id();
-        let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
+        let query = move |machine: &ReplicaMachine, _: &mut ReplicaDelegate| {
             // The disk is needed for the first replicas, which the program is waiting for.
             let is_seeding = machine.replication().writes_under().is_some()
                 && !machine.is_attached()

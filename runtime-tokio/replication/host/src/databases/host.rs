@@ -12,7 +12,7 @@ use quorate_core::replication::local::{
 };
 use quorate_core::replication::{Event, Message, Record};
 use quorate_platform::sys::Sender;
-use quorate_runtime_tokio::host::delegate::{Actions, Edge};
+use quorate_runtime_tokio::host::delegate::{Actions, Delegate};
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;
 use tracing::info;
@@ -48,7 +48,7 @@ impl Codec<ReplicaMachine> for ReplicaCodec {
 
 /// The adapter between a replica's host and its file thread.
 #[derive(Debug)]
-pub(super) struct ReplicaEdge {
+pub(super) struct ReplicaDelegate {
     pub(super) progress: watch::Sender<ReplicaProgress>,
     /// Set if changes arrive faster than the disk can apply them.
     pub(super) overrun: watch::Sender<bool>,
@@ -76,14 +76,14 @@ pub(super) fn body_bytes(record: &Record) -> usize {
     }
 }
 
-impl ReplicaEdge {
+impl ReplicaDelegate {
     pub(super) fn new(
         jobs: Sender<Job>,
         log: ReplicaLog,
         status: watch::Sender<Option<Status>>,
         opening: u64,
-    ) -> ReplicaEdge {
-        ReplicaEdge {
+    ) -> ReplicaDelegate {
+        ReplicaDelegate {
             progress: watch::Sender::default(),
             overrun: watch::Sender::default(),
             peers: BTreeSet::new(),
@@ -108,7 +108,7 @@ impl ReplicaEdge {
     }
 }
 
-impl Edge for ReplicaEdge {
+impl Delegate for ReplicaDelegate {
     type Machine = ReplicaMachine;
 
     fn event(&mut self, event: ReplicaEvent, _: &mut Actions<'_, ReplicaMachine>) {

@@ -93,7 +93,7 @@ pub use all::Databases;
 use damage::{DamageLog, DamageReporter};
 use disk::DatabaseDisk;
 use errors::{DatabaseError, Result};
-use host::ReplicaEdge;
+use host::ReplicaDelegate;
 use job::{Job, Reply};
 use pending_restore::PendingRestore;
 use replica::LocalReplica;
@@ -223,7 +223,7 @@ impl DatabaseSpec {
 /// The handles of an SQLite database's open replica.
 #[derive(Clone, Debug)]
 struct OpenReplica {
-    handle: Handle<ReplicaEdge>,
+    handle: Handle<ReplicaDelegate>,
     jobs: Sender<Job>,
     progress: watch::Receiver<ReplicaProgress>,
     log: Option<Probe>,

@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::background::BackgroundTasks;
 use super::file::FileReport;
-use super::host::ReplicaEdge;
+use super::host::ReplicaDelegate;
 use super::mark::UNSYNCED_WARNING;
 use super::ownership;
 use super::replica::shortage;
@@ -63,7 +63,7 @@ impl BackgroundTasks<'_> {
         let last_damage = damage.last_id();
 
         loop {
-            let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
+            let query = move |machine: &ReplicaMachine, delegate: &mut ReplicaDelegate| {
                 let copy = machine.replication();
                 ReplicaStatus {
                     is_primary: copy.writes_under().is_some(),
@@ -72,7 +72,7 @@ impl BackgroundTasks<'_> {
                     is_lost: copy.is_lost(),
                     txid: copy.stand().position.txid,
                     acknowledged: copy.copies(),
-                    short: shortage(machine, &edge.progress.borrow()),
+                    short: shortage(machine, &delegate.progress.borrow()),
                 }
             };
 

@@ -29,7 +29,7 @@ use super::background::BackgroundTasks;
 use super::errors::{DatabaseError, Result};
 use super::file::{FileReport, FileThread};
 use super::history::request_restore_point;
-use super::host::{ReplicaCodec, ReplicaEdge};
+use super::host::{ReplicaCodec, ReplicaDelegate};
 use super::job::Job;
 use super::log_check::open_log;
 use super::probe::has_less_space;
@@ -190,17 +190,17 @@ impl ReplicaTask {
 
         let (jobs, todo) = channel();
         let opening = next_opening();
-        let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
-        let progress = edge.progress.subscribe();
-        let waiting = Arc::clone(&edge.waiting);
-        let mut overrun = edge.overrun.subscribe();
+        let delegate = ReplicaDelegate::new(jobs.clone(), log, self.status.clone(), opening);
+        let progress = delegate.progress.subscribe();
+        let waiting = Arc::clone(&delegate.waiting);
+        let mut overrun = delegate.overrun.subscribe();
 
         let room = room_of(spec);
         let storage = open_log(&spec.folder, Storage::open).await?;
         let log = storage.probe();
         let setup = Setup {
             machine,
-            edge,
+            delegate,
             net: TokioNet,
             rooms: node_context.rooms.clone(),
             codec: ReplicaCodec,
@@ -224,7 +224,7 @@ impl ReplicaTask {
             found: found.clone(),
             damage: spec.damage(node_context),
         };
-        handle.tell_edge(|edge, _| edge.set_file_status(status)).await?;
+        handle.tell_delegate(|delegate, _| delegate.set_file_status(status)).await?;
         let mut ended = spawn_locked(lock, move || file_thread.run(file, mark, &todo))?;
 
         let open = OpenReplica {
@@ -288,7 +288,7 @@ impl ReplicaTask {
         self.open.send_replace(Some(Ok(Open::Database(open))));
         self.status.send_replace(Some(Status { opening, ..Status::default() }));
         // If the host has stopped, `serve` notices that.
-        let _ = handle.tell_edge(|edge, _| edge.publish()).await;
+        let _ = handle.tell_delegate(|delegate, _| delegate.publish()).await;
     }
 
     async fn request_close(&self, BackgroundTasks { handle, jobs, .. }: &BackgroundTasks<'_>) {

@@ -17,7 +17,7 @@ use super::{BlobStore, GROUPS, PART};
 /// A blob that is being fetched. Bytes that were received earlier, possibly by a previous process,
 /// are reused if they pass verification.
 #[derive(Debug)]
-pub struct Growing {
+pub struct PartialBlob {
     blob_store: Arc<BlobStore>,
     content: Hash,
     shape: Shape,
@@ -27,7 +27,7 @@ pub struct Growing {
     checked: AtomicU64,
 }
 
-impl Growing {
+impl PartialBlob {
     /// Starts or resumes the download of a blob.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl Growing {
         blob_store: Arc<BlobStore>,
         content: Hash,
         shape: Shape,
-    ) -> io::Result<Arc<Growing>> {
+    ) -> io::Result<Arc<PartialBlob>> {
         let open = |path: &Path| {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
@@ -47,7 +47,7 @@ impl Growing {
             (open(&blob_store.path(&content, PART))?, open(&blob_store.path(&content, GROUPS))?);
         blob_store.has_room(shape.bytes().saturating_sub(file.metadata()?.len()))?;
         let checked = AtomicU64::new(0);
-        let growing = Arc::new(Growing {
+        let growing = Arc::new(PartialBlob {
             blob_store: Arc::clone(&blob_store),
             content,
             shape,

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError};
 use quorate_content::layout::{GROUP_BYTES, Part, RUN_GROUPS};
 use quorate_store::hash::Hash;
 
-use super::{BlobStore, Deposit, GROUPS, PART, StoredBlob};
+use super::{BlobStore, BlobWriter, GROUPS, PART, StoredBlob};
 use crate::disk::files;
 
 /// Size of the pieces in which a blob is copied, in bytes.
@@ -69,7 +69,7 @@ impl BlobStore {
     /// Stores the file at `path` as a new blob. If that is another one, it is collected later.
     fn deposit_again(self: &Arc<BlobStore>, path: &Path) -> io::Result<Hash> {
         let (mut file, mut piece) = (File::open(path)?, vec![0; COPY_BYTES]);
-        let mut deposit = Deposit::begin(Arc::clone(self), None)?;
+        let mut deposit = BlobWriter::begin(Arc::clone(self), None)?;
         loop {
             match file.read(&mut piece)? {
                 0 => return Ok(deposit.finish()?.0.content),

@@ -35,7 +35,7 @@ impl Drop for TempFiles {
 
 /// Writer for a new blob. The blob's hash is known only after the last byte.
 #[derive(Debug)]
-pub struct Deposit {
+pub struct BlobWriter {
     blob_store: Arc<BlobStore>,
     paths: TempFiles,
     file: File,
@@ -49,21 +49,21 @@ pub struct Deposit {
     blocks: Vec<Hash>,
 }
 
-impl Deposit {
+impl BlobWriter {
     /// Starts a new blob. If `key` is given, the blob is encrypted with it; the key must never have
     /// been used before.
     ///
     /// # Errors
     ///
     /// Fails on a disk error.
-    pub fn begin(blob_store: Arc<BlobStore>, key: Option<[u8; 32]>) -> io::Result<Deposit> {
+    pub fn begin(blob_store: Arc<BlobStore>, key: Option<[u8; 32]>) -> io::Result<BlobWriter> {
         blob_store.has_room(0)?;
         let number = blob_store.next_new.fetch_add(1, Ordering::Relaxed);
         let path = blob_store.dir.join(format!("{NEW}{number}"));
         let paths = TempFiles { groups: path.with_extension(GROUPS), file: path, installed: false };
         let (file, groups) = (files::create(&paths.file)?, files::create(&paths.groups)?);
         let (rest, of_block, blocks) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(Deposit {
+        Ok(BlobWriter {
             blob_store,
             paths,
             file,

@@ -7,7 +7,7 @@ use quorate_core::apps::record::deployment::restoring_key;
 use quorate_core::apps::record::{App, Key, Moved, View};
 use quorate_core::apps::values::{Id, Name};
 use quorate_core::apps::zone::{Claim, Gate, Zone, ZoneId};
-use quorate_core::cluster::{Request, Seat};
+use quorate_core::cluster::{MemberRole, Request};
 use quorate_core::registry::{Command, Query, Reply};
 use quorate_core::supervisor::registry::write_app;
 use quorate_core::supervisor::zones::promotion::Outcome;
@@ -253,7 +253,7 @@ impl Deployment {
         let is_outside =
             |node: &usize| view.machine(*node).is_some_and(|it| it.cluster().id().is_none());
         if let Some(node) = self.sites.members(zone).find(is_outside) {
-            let add = Request::Add { node: self.sites.id(node), seat: Seat::Voter };
+            let add = Request::Add { node: self.sites.id(node), seat: MemberRole::Voter };
             return !cx.command(NodeCommand::Ask(add));
         }
         if self.app(zone).is_some() {

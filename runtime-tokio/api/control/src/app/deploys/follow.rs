@@ -41,8 +41,8 @@ impl Apps<'_> {
         name: &Name,
         number: Option<u64>,
     ) -> Result<(), Failure> {
-        let names = node_names(self.hosted).await?;
-        let members = health::Members::of(self.hosted).await;
+        let names = node_names(self.handles).await?;
+        let members = health::Members::of(self.handles).await;
         let view = self.view_after_change().await?;
         // `app apply` records no deploy for an unchanged definition.
         let unfinished = view.deploys(name).rfind(|it| !it.phase.is_over());
@@ -129,7 +129,7 @@ impl Apps<'_> {
     /// Returns `None` if there is no such log, or if its node does not answer. `app logs` reports that.
     async fn read_log(&self, name: &Name, source: Source, lines: usize) -> Option<ProgramOutput> {
         let (node, part) = source;
-        let logs = self.hosted.logs.as_ref()?;
+        let logs = self.handles.logs.as_ref()?;
         let logs =
             part.and_then(|it| it.parse().ok()).map_or_else(|| logs.clone(), |it| logs.of_job(it));
         timeout(LOG_TIMEOUT, logs.said(node, name, lines)).await.ok()?.ok()

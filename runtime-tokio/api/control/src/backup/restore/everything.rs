@@ -32,7 +32,7 @@ use crate::backup::{app, half_restored, store};
 use crate::cluster::incomplete::first_item;
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::handles::Hosted;
+use crate::handles::NodeHandles;
 use crate::names::{self, NAMES};
 use crate::protocol::Failure;
 use crate::protocol::backup::RestoreOptions;
@@ -56,23 +56,23 @@ struct ClusterPlan {
 
 /// Restores the whole backup. Returns the steps left for the operator.
 pub(super) async fn restore(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     source: &Source<'_>,
     saved: Option<SavedRegistry>,
     options: &RestoreOptions,
 ) -> Result<Vec<String>, Failure> {
-    let (resumed, mut todo) = (Marker::read(&hosted.data)?, Vec::new());
-    let mut nodes = Nodes::read(hosted, source).await?;
+    let (resumed, mut todo) = (Marker::read(&handles.data)?, Vec::new());
+    let mut nodes = Nodes::read(handles, source).await?;
     let quota = saved.as_ref().and_then(|saved| saved.quota);
     let mut founding = None;
     let cluster = match saved {
-        Some(saved) if resumed.is_some() && is_cluster_created(hosted, saved.revision).await? => {
+        Some(saved) if resumed.is_some() && is_cluster_created(handles, saved.revision).await? => {
             todo.push("the restore had already finished: see `quorate app status`".into());
             Cluster::Created
         }
         Some(saved) => {
             founding = Some(
-                ClusterPlan::plan(hosted, source, saved, &mut nodes, options, &mut todo).await?,
+                ClusterPlan::plan(handles, source, saved, &mut nodes, options, &mut todo).await?,
             );
             Cluster::Missing
         }
@@ -83,7 +83,7 @@ pub(super) async fn restore(
         founding.iter().flat_map(|founding| &founding.apps).filter(|plan| plan.seeds_databases)
     {
         for database in app::databases(source, &plan.app).unwrap_or_default() {
-            files.push((database.path(hosted, &plan.app)?, database));
+            files.push((database.path(handles, &plan.app)?, database));
         }
     }
     let examine = |(path, _): &(PathBuf, _)| DatabasePath {
@@ -99,25 +99,25 @@ pub(super) async fn restore(
         .extend(files.iter().map(|(it, _)| it.display().to_string()));
     for step in steps {
         match step {
-            Step::MarkNode => marker.write(&hosted.data)?,
+            Step::MarkNode => marker.write(&handles.data)?,
             Step::MarkStore => {
-                store::begin(source, FIRST, &store::open(hosted, FIRST, None).await?).await?;
+                store::begin(source, FIRST, &store::open(handles, FIRST, None).await?).await?;
             }
             Step::FillStores => {
-                stores(hosted, source, &mut nodes, &mut marker, &mut todo).await?;
-                std::mem::take(&mut nodes).write(hosted, &mut todo).await?;
+                stores(handles, source, &mut nodes, &mut marker, &mut todo).await?;
+                std::mem::take(&mut nodes).write(handles, &mut todo).await?;
             }
             Step::WriteDatabase(at) => todo.extend(files[at].1.write(source, &files[at].0).await?),
-            Step::CreateCluster => founding.take().expect("it is planned").create(hosted).await?,
-            Step::ConfigureCluster => set_limits(hosted, quota).await?,
-            Step::UnmarkStore => half_restored::unmark(hosted).await?,
-            Step::UnmarkNode => Marker::remove(&hosted.data)?,
+            Step::CreateCluster => founding.take().expect("it is planned").create(handles).await?,
+            Step::ConfigureCluster => set_limits(handles, quota).await?,
+            Step::UnmarkStore => half_restored::unmark(handles).await?,
+            Step::UnmarkNode => Marker::remove(&handles.data)?,
         }
     }
     Ok(todo)
 }
 
-async fn set_limits(hosted: &Hosted, saved: Option<Quota>) -> Result<(), Failure> {
+async fn set_limits(handles: &NodeHandles, saved: Option<Quota>) -> Result<(), Failure> {
     bug!(restore_forgets_the_limits => return Ok(()));
     let Some(quota) = saved.filter(|it| *it != Quota::default()) else { return Ok(()) };
     let command = Command::SetQuota {
@@ -125,18 +125,18 @@ async fn set_limits(hosted: &Hosted, saved: Option<Quota>) -> Result<(), Failure
         history_bytes: Some(quota.history_bytes),
         history_ms: Some(quota.history_ms),
     };
-    let set = hosted.node.cluster().execute(command).await;
+    let set = handles.node.cluster().execute(command).await;
     set.map(drop)
         .map_err(|error| refused(format!("the registry's limits could not be set: {error}")))
 }
 
 /// Returns whether an interrupted restore had already created the cluster.
-async fn is_cluster_created(hosted: &Hosted, saved_revision: u64) -> Result<bool, Failure> {
-    if !hosted.node.quick_status().await.map_err(node_failure)?.in_cluster {
+async fn is_cluster_created(handles: &NodeHandles, saved_revision: u64) -> Result<bool, Failure> {
+    if !handles.node.quick_status().await.map_err(node_failure)?.in_cluster {
         return Ok(false);
     }
-    let read = hosted.node.cluster().get("any", Read::Linearizable).await;
-    let (revision, _) = read.map_err(|error| cluster_failure(hosted, &error))?;
+    let read = handles.node.cluster().get("any", Read::Linearizable).await;
+    let (revision, _) = read.map_err(|error| cluster_failure(handles, &error))?;
     let lowest = short_first_revision(saved_revision, WallTime(0), WallTime(0));
     match lowest.is_some_and(|lowest| revision >= lowest) {
         true => Ok(true),
@@ -148,7 +148,7 @@ async fn is_cluster_created(hosted: &Hosted, saved_revision: u64) -> Result<bool
 }
 
 impl Nodes {
-    async fn read(hosted: &Hosted, source: &Source<'_>) -> Result<Nodes, Failure> {
+    async fn read(handles: &NodeHandles, source: &Source<'_>) -> Result<Nodes, Failure> {
         let mut nodes = Nodes::default();
         let mut inherited = BTreeMap::new();
         if let Ok(main) = store::part(source, FIRST) {
@@ -183,16 +183,16 @@ impl Nodes {
         let of_nodes = |names: &BTreeMap<String, String>| -> BTreeMap<Id, String> {
             names.iter().filter_map(|(who, name)| Some((who.parse().ok()?, name.clone()))).collect()
         };
-        let (old, mut new) = (of_nodes(&nodes.names), of_nodes(&names::all(&hosted.node).await?));
+        let (old, mut new) = (of_nodes(&nodes.names), of_nodes(&names::all(&handles.node).await?));
         // An interrupted restore may have written the old names already.
-        new.retain(|node, _| !old.contains_key(node) || node.0 == hosted.node.id());
-        let given = hosted.joining.as_ref().and_then(|it| it.config().name.clone());
+        new.retain(|node, _| !old.contains_key(node) || node.0 == handles.node.id());
+        let given = handles.joining.as_ref().and_then(|it| it.config().name.clone());
         if let Some(host) = given.or_else(quorate_platform::host_name) {
-            new.entry(Id(hosted.node.id())).or_insert(host);
+            new.entry(Id(handles.node.id())).or_insert(host);
         }
         bug!(restore_ignores_the_host_name => new.clear());
         let origin = source.manifest.origin.node.parse().map_err(|_| malformed("the node's id"))?;
-        nodes.replacements = replacements(&old, &new, (origin, Id(hosted.node.id())));
+        nodes.replacements = replacements(&old, &new, (origin, Id(handles.node.id())));
         nodes.former = inherited;
         for node in old.into_keys() {
             nodes.former.entry(node).or_default();
@@ -201,8 +201,8 @@ impl Nodes {
     }
 
     /// Writes the aliases, and the pending settings of the nodes that have no replacement yet.
-    async fn write(mut self, hosted: &Hosted, todo: &mut Vec<String>) -> Result<(), Failure> {
-        let current = names::all(&hosted.node).await?;
+    async fn write(mut self, handles: &NodeHandles, todo: &mut Vec<String>) -> Result<(), Failure> {
+        let current = names::all(&handles.node).await?;
         let mut records = Vec::new();
         for (old, new) in &self.replacements {
             self.former.remove(old);
@@ -220,7 +220,7 @@ impl Nodes {
             self.names.into_iter().map(|(who, name)| (format!("{NAMES}{who}"), name.into_bytes())),
         );
         for (key, value) in records {
-            hosted.node.put(key.as_bytes(), &value).await.map_err(node_failure)?;
+            handles.node.put(key.as_bytes(), &value).await.map_err(node_failure)?;
         }
         if !waiting.is_empty() {
             todo.push(format!(
@@ -234,15 +234,15 @@ impl Nodes {
 }
 
 impl ClusterPlan {
-    async fn create(self, hosted: &Hosted) -> Result<(), Failure> {
-        let founded = hosted.node.cluster().restore(self.items, self.revision).await;
+    async fn create(self, handles: &NodeHandles) -> Result<(), Failure> {
+        let founded = handles.node.cluster().restore(self.items, self.revision).await;
         founded
             .map(drop)
             .map_err(|error| refused(format!("the cluster could not be created: {error}")))
     }
 
     async fn plan(
-        hosted: &Hosted,
+        handles: &NodeHandles,
         source: &Source<'_>,
         SavedRegistry { incomplete, level, revision, mut items, secrets, view, .. }: SavedRegistry,
         nodes: &mut Nodes,
@@ -270,10 +270,10 @@ impl ClusterPlan {
             todo.push(Incomplete::Marked(Mark::Restored).to_string());
         }
         for secret in secrets {
-            items.push(crate::backup::secrets::restore(hosted, secret)?);
+            items.push(crate::backup::secrets::restore(handles, secret)?);
         }
         todo.extend(lacking_secrets(&view, &items));
-        let me = Id(hosted.node.id());
+        let me = Id(handles.node.id());
         let mut labels = BTreeSet::new();
         for node in view.nodes() {
             if let Some(card) = view.card(node) {
@@ -288,7 +288,7 @@ impl ClusterPlan {
                 labels.extend(card.labels.iter().filter(|_| *new == me).cloned());
             }
         }
-        let (runs_apps, replacements) = (hosted.apps.is_some(), nodes.replacements.clone());
+        let (runs_apps, replacements) = (handles.apps.is_some(), nodes.replacements.clone());
         let target = Target { node: me, labels, runs_apps, replacements, revision };
         let mut apps = plan_apps(source, &view, &target, nodes, todo);
         for plan in &mut apps {
@@ -369,7 +369,7 @@ fn plan_apps(
 }
 
 async fn stores(
-    hosted: &Hosted,
+    handles: &NodeHandles,
     source: &Source<'_>,
     nodes: &mut Nodes,
     marker: &mut Marker,
@@ -400,7 +400,7 @@ async fn stores(
                 None => drop(nodes.former.entry(old).or_default().stores.insert(name.clone())),
             }
         }
-        let is_alone = hosted.node.quick_status().await.map_err(node_failure)?.members.len() == 1;
+        let is_alone = handles.node.quick_status().await.map_err(node_failure)?.members.len() == 1;
         if newcomers_read_all == Some(false) && is_alone && !archived {
             todo.push(format!(
                 "store `{name}` hides earlier data from new members, so only this node can read the restored data"
@@ -409,7 +409,7 @@ async fn stores(
         if marker.stores.contains(saved) {
             continue;
         }
-        let target = store::open(hosted, &name, only_for.as_ref().map(|_| members)).await?;
+        let target = store::open(handles, &name, only_for.as_ref().map(|_| members)).await?;
         store::begin(source, saved, &target).await?;
         store::fill(source, saved, &target, true).await?;
         // The main store's mark stands for the whole restore.
@@ -417,11 +417,11 @@ async fn stores(
             half_restored::unmark(&target).await?;
         }
         drop(target);
-        if let (true, Some(stores)) = (archived, &hosted.stores) {
+        if let (true, Some(stores)) = (archived, &handles.stores) {
             stores.archive(&name).await.map_err(|error| refused(error.to_string()))?;
         }
         marker.stores.insert(saved.clone());
-        marker.write(&hosted.data)?;
+        marker.write(&handles.data)?;
     }
     Ok(())
 }

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::node::NodeChange;
 use crate::protocol::Blob;
-use crate::protocol::deploy::{ServiceAsk, StackUpload};
+use crate::protocol::deploy::{StackServiceRequest, StackUpload};
 use crate::protocol::properties::{Confirmation, Effect, Properties, change, read};
 
 /// A request about applications.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum AppAsk {
+pub enum AppRequest {
     /// Creates an application, or starts a deploy of its new definition at once.
     Apply {
         definition: Box<Definition>,
@@ -59,7 +59,7 @@ pub enum AppAsk {
     Service {
         name: Name,
         service: String,
-        ask: ServiceAsk,
+        ask: StackServiceRequest,
     },
     /// Streams the progress of a deploy, or else of the latest one. Fails unless its version is ready.
     AwaitDeploy {
@@ -212,7 +212,7 @@ pub enum AppAsk {
         run: Vec<String>,
         node: Option<String>,
     },
-    /// Like [`AppAsk::Exec`], with a terminal, for which the input must be
+    /// Like [`AppRequest::Exec`], with a terminal, for which the input must be
     /// [encoded](quorate_app_host::terminal). A stack runs it in `service`.
     ExecInTerminal {
         name: Name,
@@ -220,13 +220,13 @@ pub enum AppAsk {
         node: Option<String>,
         service: Option<String>,
     },
-    /// Verifies a stopped application's databases, runs a command on them like [`AppAsk::Exec`], and records the
+    /// Verifies a stopped application's databases, runs a command on them like [`AppRequest::Exec`], and records the
     /// result.
     Migrate {
         name: Name,
         run: Vec<String>,
     },
-    /// Writes to the standard input of a command from [`AppAsk::Exec`]. No bytes close it.
+    /// Writes to the standard input of a command from [`AppRequest::Exec`]. No bytes close it.
     Input {
         id: u64,
         bytes: Blob,
@@ -255,88 +255,87 @@ pub enum AppAsk {
     },
 }
 
-impl AppAsk {
+impl AppRequest {
     #[deny(clippy::wildcard_enum_match_arm)]
     #[expect(clippy::too_many_lines, reason = "one short match arm for each of many requests")]
     pub(in crate::protocol) fn properties(&self) -> Properties<'_> {
         match self {
-            AppAsk::Status { .. }
-            | AppAsk::Show { .. }
-            | AppAsk::AwaitDeploy { .. }
-            | AppAsk::AwaitReady { .. }
-            | AppAsk::History { .. }
-            | AppAsk::Explain { .. }
-            | AppAsk::Usage { .. }
-            | AppAsk::Traffic { .. }
-            | AppAsk::AccessLog { .. }
-            | AppAsk::Owner { .. }
-            | AppAsk::Logs { .. }
-            | AppAsk::Rebalance { dry_run: true }
-            | AppAsk::JobLogs { .. }
-            | AppAsk::Service { ask: ServiceAsk::Logs { .. } | ServiceAsk::Usage, .. }
-            | AppAsk::Secrets
-            | AppAsk::Nodes => read(),
+            Self::Status { .. }
+            | Self::Show { .. }
+            | Self::AwaitDeploy { .. }
+            | Self::AwaitReady { .. }
+            | Self::History { .. }
+            | Self::Explain { .. }
+            | Self::Usage { .. }
+            | Self::Traffic { .. }
+            | Self::AccessLog { .. }
+            | Self::Owner { .. }
+            | Self::Logs { .. }
+            | Self::Rebalance { dry_run: true }
+            | Self::JobLogs { .. }
+            | Self::Service {
+                ask: StackServiceRequest::Logs { .. } | StackServiceRequest::Usage,
+                ..
+            }
+            | Self::Secrets
+            | Self::Nodes => read(),
             // Its arguments may contain a password, and so may a mistyped first word.
-            AppAsk::Exec { name, run, .. }
-            | AppAsk::ExecInTerminal { name, run, .. }
-            | AppAsk::Service { name, ask: ServiceAsk::Exec { run }, .. } => {
+            Self::Exec { name, run, .. }
+            | Self::ExecInTerminal { name, run, .. }
+            | Self::Service { name, ask: StackServiceRequest::Exec { run }, .. } => {
                 let is_path = |it: char| it.is_alphanumeric() || "/._-+".contains(it);
                 let program = run.first().map_or("sh", String::as_str);
                 let program = if program.chars().all(is_path) { program } else { "[redacted]" };
                 change().online().audited("run command beside", &format!("{name} {program}"))
             }
-            AppAsk::Migrate { name, .. } => {
+            Self::Migrate { name, .. } => {
                 change().online().audited("migrate databases", name.as_str())
             }
-            AppAsk::Project { name } => change().audited("read variables of", name.as_str()),
-            AppAsk::Input { .. } => change().online(),
-            AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
-            AppAsk::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
-            AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
-            AppAsk::LimitCopies { nodes } => {
-                change().audited("limit copies to", &nodes.to_string())
-            }
-            AppAsk::Renew { name } => change().audited("renew certificates", name.as_str()),
-            AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
-            AppAsk::RollbackTo { name, number } => {
+            Self::Project { name } => change().audited("read variables of", name.as_str()),
+            Self::Input { .. } => change().online(),
+            Self::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
+            Self::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
+            Self::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
+            Self::LimitCopies { nodes } => change().audited("limit copies to", &nodes.to_string()),
+            Self::Renew { name } => change().audited("renew certificates", name.as_str()),
+            Self::Rollback { name } => change().audited("roll back application", name.as_str()),
+            Self::RollbackTo { name, number } => {
                 change().audited("roll back application", &format!("{name} {number}"))
             }
             // Even a dry run may have a node pull an image.
-            AppAsk::Deploy { dry_run: true, .. } | AppAsk::DeployStack { dry_run: true, .. } => {
+            Self::Deploy { dry_run: true, .. } | Self::DeployStack { dry_run: true, .. } => {
                 change()
             }
-            AppAsk::Deploy { definition, .. } | AppAsk::DeployStack { definition, .. } => {
+            Self::Deploy { definition, .. } | Self::DeployStack { definition, .. } => {
                 change().audited("deploy application", definition.name.as_str())
             }
-            AppAsk::Apply { definition, .. } => {
+            Self::Apply { definition, .. } => {
                 change().audited("define application", definition.name.as_str())
             }
-            AppAsk::Move { name, node } => {
+            Self::Move { name, node } => {
                 change().audited("move application", &format!("{name} {node}"))
             }
-            AppAsk::Restart { name } => change().audited("restart application", name.as_str()),
-            AppAsk::Service { name, service, ask: ServiceAsk::Restart } => {
+            Self::Restart { name } => change().audited("restart application", name.as_str()),
+            Self::Service { name, service, ask: StackServiceRequest::Restart } => {
                 change().online().audited("restart service", &format!("{name} {service}"))
             }
-            AppAsk::Stop { name } => change().audited("stop application", name.as_str()),
-            AppAsk::ForceStop { name, node } => {
+            Self::Stop { name } => change().audited("stop application", name.as_str()),
+            Self::ForceStop { name, node } => {
                 let target = name.as_ref().map(Name::as_str).or(node.as_deref());
                 change().audited("force stop", target.unwrap_or("applications"))
             }
-            AppAsk::Start { name, .. } => change().audited("start application", name.as_str()),
-            AppAsk::Remove { name } => change().audited("remove application", name.as_str()),
-            AppAsk::Restore { yes: false, .. } => read().confirmed(Confirmation::Preview),
-            AppAsk::Restore { name, yes: true, .. } => {
+            Self::Start { name, .. } => change().audited("start application", name.as_str()),
+            Self::Remove { name } => change().audited("remove application", name.as_str()),
+            Self::Restore { yes: false, .. } => read().confirmed(Confirmation::Preview),
+            Self::Restore { name, yes: true, .. } => {
                 change().audited("restore database of", name.as_str())
             }
-            AppAsk::ImportVolume { name, .. } => {
-                change().audited("import volume of", name.as_str())
-            }
+            Self::ImportVolume { name, .. } => change().audited("import volume of", name.as_str()),
             // It creates files on the node.
-            AppAsk::ExportVolume { name, .. } | AppAsk::ExportStack { name, .. } => {
+            Self::ExportVolume { name, .. } | Self::ExportStack { name, .. } => {
                 change().audited("export volume of", name.as_str())
             }
-            AppAsk::Node { node, change: what } => {
+            Self::Node { node, change: what } => {
                 let action = match what {
                     NodeChange::Drain => "drain node",
                     NodeChange::Cordon => "cordon node",

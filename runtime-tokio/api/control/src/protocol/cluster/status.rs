@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Not;
 
-use quorate_core::cluster::{Halt, Levels, LocalState, Role, Seat, Status};
+use quorate_core::cluster::{Halt, Levels, LocalState, MemberRole, Role, Status};
 use quorate_core::machine::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,28 +13,29 @@ use crate::protocol::ranges::{EtcdDoc, ExternalDoc, UsageDoc};
 /// A cluster member's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum SeatDoc {
+#[schemars(rename = "SeatDoc")]
+pub enum MemberRoleDoc {
     Voter,
     Witness,
     Learner,
 }
 
-impl From<Seat> for SeatDoc {
-    fn from(seat: Seat) -> SeatDoc {
+impl From<MemberRole> for MemberRoleDoc {
+    fn from(seat: MemberRole) -> MemberRoleDoc {
         match seat {
-            Seat::Voter => SeatDoc::Voter,
-            Seat::Witness => SeatDoc::Witness,
-            Seat::Learner => SeatDoc::Learner,
+            MemberRole::Voter => MemberRoleDoc::Voter,
+            MemberRole::Witness => MemberRoleDoc::Witness,
+            MemberRole::Learner => MemberRoleDoc::Learner,
         }
     }
 }
 
-impl From<SeatDoc> for Seat {
-    fn from(seat: SeatDoc) -> Seat {
+impl From<MemberRoleDoc> for MemberRole {
+    fn from(seat: MemberRoleDoc) -> MemberRole {
         match seat {
-            SeatDoc::Voter => Seat::Voter,
-            SeatDoc::Witness => Seat::Witness,
-            SeatDoc::Learner => Seat::Learner,
+            MemberRoleDoc::Voter => MemberRole::Voter,
+            MemberRoleDoc::Witness => MemberRole::Witness,
+            MemberRoleDoc::Learner => MemberRole::Learner,
         }
     }
 }
@@ -65,7 +66,7 @@ pub struct ClusterDoc {
     pub names: u64,
     pub watches: u64,
     pub pending: u64,
-    pub members: Vec<SeatedDoc>,
+    pub members: Vec<ClusterMemberDoc>,
     /// Event counters since the node started.
     pub counters: BTreeMap<String, u64>,
     /// The cluster's feature level.
@@ -130,9 +131,10 @@ impl From<LocalState> for LocalStateDoc {
 
 /// A member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SeatedDoc {
+#[schemars(rename = "SeatedDoc")]
+pub struct ClusterMemberDoc {
     pub node: String,
-    pub seat: SeatDoc,
+    pub seat: MemberRoleDoc,
     /// Whether the member will be promoted to voter as soon as it has caught up.
     pub aspires: bool,
     pub reachable: bool,
@@ -176,7 +178,7 @@ impl ClusterDoc {
             Role::Learner => "learner",
         };
         let counters = status.counters;
-        let members = status.members.iter().map(|member| SeatedDoc {
+        let members = status.members.iter().map(|member| ClusterMemberDoc {
             node: member.node.to_string(),
             seat: member.seat.into(),
             aspires: member.aspires,

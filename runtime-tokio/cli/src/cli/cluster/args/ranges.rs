@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_control::protocol::cluster::Ask;
+use quorate_control::protocol::cluster::ClusterRequest;
 use quorate_control::protocol::ranges::{KeysDoc, LimitsDoc, SelectDoc, SortDoc};
 use quorate_units::parse_size;
 
@@ -94,9 +94,9 @@ pub(in crate::cli) struct DeleteRange {
     pub(in crate::cli) limit: RequestTimeout,
 }
 
-impl From<DeleteRange> for Ask {
-    fn from(DeleteRange { keys, previous, fence, .. }: DeleteRange) -> Ask {
-        Ask::DeleteRange { keys: keys.into(), previous, fence: fence.map(Into::into) }
+impl From<DeleteRange> for ClusterRequest {
+    fn from(DeleteRange { keys, previous, fence, .. }: DeleteRange) -> ClusterRequest {
+        ClusterRequest::DeleteRange { keys: keys.into(), previous, fence: fence.map(Into::into) }
     }
 }
 
@@ -109,9 +109,9 @@ pub(in crate::cli) struct WatchRange {
     from: Option<u64>,
 }
 
-impl From<WatchRange> for Ask {
-    fn from(WatchRange { keys, from }: WatchRange) -> Ask {
-        Ask::WatchRange { keys: keys.into(), from }
+impl From<WatchRange> for ClusterRequest {
+    fn from(WatchRange { keys, from }: WatchRange) -> ClusterRequest {
+        ClusterRequest::WatchRange { keys: keys.into(), from }
     }
 }
 
@@ -131,9 +131,9 @@ pub(in crate::cli) struct Limits {
     pub(in crate::cli) limit: RequestTimeout,
 }
 
-impl From<Limits> for Ask {
-    fn from(Limits { quota, history_size, history_age, .. }: Limits) -> Ask {
-        Ask::Limits(LimitsDoc {
+impl From<Limits> for ClusterRequest {
+    fn from(Limits { quota, history_size, history_age, .. }: Limits) -> ClusterRequest {
+        ClusterRequest::Limits(LimitsDoc {
             quota_bytes: quota,
             history_limit_bytes: history_size,
             history_limit_ms: history_age.map(millis),
