@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
-use quorate_mesh::mux::upload::Turn;
+use quorate_mesh::mux::upload::WriteSlot;
 use quorate_mesh::mux::{Change, Mux, StreamId, Violation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
@@ -34,7 +34,7 @@ use crate::net::Liveness;
 use crate::net::metrics::Offence;
 use crate::net::tls::{self, Identity};
 use crate::net::traffic::{Tallies, Tally};
-use crate::net::upload::{UploadLimiter, UploadSlot};
+use crate::net::upload::{UploadHandle, UploadLimiter};
 use crate::task;
 
 pub(crate) use flow::WeakConnections;
@@ -179,8 +179,8 @@ impl Connections {
     }
 
     /// Registers a connection to `peer` with the upload limiter, if there is one.
-    fn upload_slot(&self, peer: NodeId) -> Option<UploadSlot> {
-        self.0.upload.get().map(|upload| upload.place(peer))
+    fn upload_handle(&self, peer: NodeId) -> Option<UploadHandle> {
+        self.0.upload.get().map(|upload| upload.register(peer))
     }
 
     /// Opens a stream on an existing live connection to `peer`, if there is one. Also returns its
@@ -300,8 +300,8 @@ impl Connections {
         #[cfg(all(target_os = "linux", not(madsim)))]
         let stream = send_queue::Drained::new(stream);
         let (read, write) = tokio::io::split(stream);
-        let slot = self.upload_slot(line.0.ends.peer);
-        let carried = line.clone().run(read, (write, slot), pulse);
+        let upload = self.upload_handle(line.0.ends.peer);
+        let carried = line.clone().run(read, (write, upload), pulse);
         let stopped = lock(&self.0.connected).clone().run_until_cancelled_owned(carried);
         let ended = line.clone();
         // Boxing means that tokio's task code is instantiated only once for all stream types.
@@ -347,7 +347,7 @@ impl Connection {
     async fn run<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         read: ReadHalf<S>,
-        write: (WriteHalf<S>, Option<UploadSlot>),
+        write: (WriteHalf<S>, Option<UploadHandle>),
         pulse: Liveness,
     ) {
         let peer = self.0.ends.peer.short();
@@ -408,14 +408,14 @@ impl Connection {
 
     async fn send_all(
         &self,
-        (mut to, slot): (impl AsyncWrite + Unpin, Option<UploadSlot>),
+        (mut to, upload): (impl AsyncWrite + Unpin, Option<UploadHandle>),
         keepalive: Duration,
     ) -> io::Result<()> {
         let mut batch = Vec::new();
         loop {
             batch.clear();
-            let turn = match &slot {
-                Some(slot) => self.wait_for_upload(slot).await,
+            let slot = match &upload {
+                Some(upload) => self.wait_for_upload(upload).await,
                 None => None,
             };
             {
@@ -428,19 +428,19 @@ impl Connection {
                     break;
                 }
                 state.update_time();
-                match turn {
-                    Some(Turn { class, bytes, .. }) => {
+                match slot {
+                    Some(WriteSlot { class, bytes, .. }) => {
                         state.mux.gather_of(class, bytes, &mut batch);
                     }
-                    None if slot.is_some() => {}
+                    None if upload.is_some() => {}
                     None => state.mux.gather(&mut batch),
                 }
                 state.gathered += 1;
                 state.count(self.0.ends.peer);
                 state.wake_streams();
             }
-            if let (Some(slot), Some(_)) = (&slot, turn) {
-                slot.wrote(batch.len());
+            if let (Some(upload), Some(_)) = (&upload, slot) {
+                upload.wrote(batch.len());
             }
             if batch.is_empty() {
                 self.written();
@@ -460,19 +460,19 @@ impl Connection {
 
     /// Waits until the upload limiter lets this connection write. Returns `None` if it has nothing
     /// to write.
-    async fn wait_for_upload(&self, slot: &UploadSlot) -> Option<Turn> {
+    async fn wait_for_upload(&self, upload: &UploadHandle) -> Option<WriteSlot> {
         loop {
             let waits = {
                 let state = self.state();
                 if state.over { [false; 3] } else { state.mux.waits() }
             };
             if waits == [false; 3] {
-                slot.leave_queue();
+                upload.leave_queue();
                 return None;
             }
             tokio::select! {
                 biased;
-                turn = poll_fn(|cx| slot.poll_turn(waits, cx)) => return Some(turn),
+                slot = poll_fn(|cx| upload.poll_slot(waits, cx)) => return Some(slot),
                 () = self.0.writable.notified() => {}
             }
         }

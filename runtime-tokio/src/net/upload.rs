@@ -1,4 +1,4 @@
-//! The process-wide upload rate limiter. Every connection waits here for its turn to write. A
+//! The process-wide upload rate limiter. Every connection waits here for its write slot. A
 //! [state machine](quorate_mesh::mux::upload) decides which connection goes next and how much it
 //! may write.
 
@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
-use quorate_mesh::mux::upload::{self, LineId, Turn};
+use quorate_mesh::mux::upload::{self, ConnectionId, WriteSlot};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::task;
 
-/// Time after which an unclaimed turn is revoked, since the connection may have abandoned its
+/// Time after which an unclaimed slot is revoked, since the connection may have abandoned its
 /// write.
-const TURN_TIMEOUT: Duration = Duration::from_millis(500);
+const SLOT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A rate limit shared by all connections that are [registered](Self::place) with it. Clones share
+/// A rate limit shared by all connections that are [registered](Self::register) with it. Clones share
 /// it.
 #[derive(Clone)]
 pub(crate) struct UploadLimiter(Arc<LimiterShared>);
@@ -29,15 +29,15 @@ struct LimiterShared {
     bytes_per_s: u64,
     began: Instant,
     /// Notified when the timer's deadline may have changed.
-    bell: Arc<Notify>,
+    deadline_changed: Arc<Notify>,
     timer: OnceLock<AbortOnDropHandle<()>>,
 }
 
 struct UploadState {
     machine: upload::Upload,
-    waiting: SortedMap<LineId, Waker>,
-    /// The turn that was offered but not yet claimed, and when it was offered.
-    offered: Option<(Turn, Instant)>,
+    waiting: SortedMap<ConnectionId, Waker>,
+    /// The slot that was offered but not yet claimed, and when it was offered.
+    offered: Option<(WriteSlot, Instant)>,
     /// Counter from which connection IDs are assigned.
     count: u64,
     /// Since when a connection has been waiting although none is writing.
@@ -47,9 +47,9 @@ struct UploadState {
 }
 
 /// One connection's handle in the upload limiter.
-pub(crate) struct UploadSlot {
+pub(crate) struct UploadHandle {
     upload: UploadLimiter,
-    line: LineId,
+    connection: ConnectionId,
 }
 
 impl UploadLimiter {
@@ -64,12 +64,12 @@ impl UploadLimiter {
             throttled_since: None,
             throttled: Duration::ZERO,
         };
-        let (bell, timer) = (Arc::default(), OnceLock::new());
+        let (deadline_changed, timer) = (Arc::default(), OnceLock::new());
         UploadLimiter(Arc::new(LimiterShared {
             state: Mutex::new(state),
-            bytes_per_s: bytes_per_s.max(upload::LEAST_BYTES_PER_S),
+            bytes_per_s: bytes_per_s.max(upload::MIN_BYTES_PER_S),
             began: Instant::now(),
-            bell,
+            deadline_changed,
             timer,
         }))
     }
@@ -86,14 +86,14 @@ impl UploadLimiter {
     }
 
     /// Registers a connection to `peer`.
-    pub(crate) fn place(&self, peer: NodeId) -> UploadSlot {
+    pub(crate) fn register(&self, peer: NodeId) -> UploadHandle {
         self.0.timer.get_or_init(|| {
-            let timer = run_timer(Arc::downgrade(&self.0), Arc::clone(&self.0.bell));
+            let timer = run_timer(Arc::downgrade(&self.0), Arc::clone(&self.0.deadline_changed));
             AbortOnDropHandle::new(task::spawn(timer))
         });
         let mut state = self.0.lock();
         state.count += 1;
-        UploadSlot { upload: self.clone(), line: (peer, state.count) }
+        UploadHandle { upload: self.clone(), connection: (peer, state.count) }
     }
 }
 
@@ -106,11 +106,11 @@ impl LimiterShared {
         Time::ZERO.after_us(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// Offers the next turn, if one is due.
+    /// Offers the next slot, if one is due.
     fn offer(&self, state: &mut UploadState) {
-        if let Some(turn) = state.machine.next(self.now()) {
-            state.offered = Some((turn, Instant::now()));
-            state.waiting.remove(&turn.line).into_iter().for_each(Waker::wake);
+        if let Some(slot) = state.machine.next(self.now()) {
+            state.offered = Some((slot, Instant::now()));
+            state.waiting.remove(&slot.connection).into_iter().for_each(Waker::wake);
         }
         if state.machine.deadline().is_some() {
             state.throttled_since.get_or_insert_with(Instant::now);
@@ -119,31 +119,31 @@ impl LimiterShared {
         }
     }
 
-    /// Reschedules after a connection has joined or left the queue: offers the next turn and wakes
+    /// Reschedules after a connection has joined or left the queue: offers the next slot and wakes
     /// the timer.
     fn reschedule(&self, state: &mut UploadState) {
         self.offer(state);
-        self.bell.notify_one();
+        self.deadline_changed.notify_one();
     }
 
     /// Returns the next time at which the limiter must act if no new request arrives.
     fn deadline(&self, state: &UploadState) -> Option<Instant> {
         let due = |at: Time| self.began + Duration::from_micros(at.since_us(Time::ZERO));
-        let offered = state.offered.map(|(_, since)| since + TURN_TIMEOUT);
+        let offered = state.offered.map(|(_, since)| since + SLOT_TIMEOUT);
         offered.or(state.machine.deadline().map(due))
     }
 }
 
-/// The timer task: offers turns and revokes unclaimed ones, until the limiter is dropped.
-async fn run_timer(shared: Weak<LimiterShared>, bell: Arc<Notify>) {
+/// The timer task: offers slots and revokes unclaimed ones, until the limiter is dropped.
+async fn run_timer(shared: Weak<LimiterShared>, deadline_changed: Arc<Notify>) {
     while let Some(shared) = shared.upgrade() {
         let deadline = {
             let mut state = shared.lock();
-            if let Some((turn, since)) = state.offered
-                && since.elapsed() >= TURN_TIMEOUT
+            if let Some((slot, since)) = state.offered
+                && since.elapsed() >= SLOT_TIMEOUT
             {
                 state.offered = None;
-                state.machine.leave(turn.line);
+                state.machine.remove(slot.connection);
             }
             shared.offer(&mut state);
             shared.deadline(&state)
@@ -152,34 +152,34 @@ async fn run_timer(shared: Weak<LimiterShared>, bell: Arc<Notify>) {
         match deadline {
             Some(deadline) => tokio::select! {
                 () = sleep_until(deadline) => {}
-                () = bell.notified() => {}
+                () = deadline_changed.notified() => {}
             },
-            None => bell.notified().await,
+            None => deadline_changed.notified().await,
         }
     }
 }
 
-impl UploadSlot {
-    /// Polls for a turn to write data of the given classes. The caller must then immediately report
+impl UploadHandle {
+    /// Polls for a slot to write data of the given classes. The caller must then immediately report
     /// how much it [wrote](Self::wrote).
-    pub(crate) fn poll_turn(&self, classes: [bool; 3], cx: &Context<'_>) -> Poll<Turn> {
+    pub(crate) fn poll_slot(&self, classes: [bool; 3], cx: &Context<'_>) -> Poll<WriteSlot> {
         let shared = &self.upload.0;
         let mut state = shared.lock();
-        if state.offered.is_none_or(|(turn, _)| turn.line != self.line) {
-            state.machine.ask(self.line, classes);
-            state.waiting.insert(self.line, cx.waker().clone());
+        if state.offered.is_none_or(|(slot, _)| slot.connection != self.connection) {
+            state.machine.request(self.connection, classes);
+            state.waiting.insert(self.connection, cx.waker().clone());
             shared.reschedule(&mut state);
         }
-        match state.offered.take_if(|(turn, _)| turn.line == self.line) {
-            Some((turn, _)) => {
-                state.waiting.remove(&self.line);
-                Poll::Ready(turn)
+        match state.offered.take_if(|(slot, _)| slot.connection == self.connection) {
+            Some((slot, _)) => {
+                state.waiting.remove(&self.connection);
+                Poll::Ready(slot)
             }
             None => Poll::Pending,
         }
     }
 
-    /// Ends the turn, and reports the number of bytes written.
+    /// Ends the slot, and reports the number of bytes written.
     pub(crate) fn wrote(&self, bytes: usize) {
         let mut state = self.upload.0.lock();
         state.machine.wrote(bytes as u64, self.upload.0.now());
@@ -189,14 +189,14 @@ impl UploadSlot {
     /// Leaves the queue, because there is nothing to write.
     pub(crate) fn leave_queue(&self) {
         let mut state = self.upload.0.lock();
-        state.waiting.remove(&self.line);
-        state.offered.take_if(|(turn, _)| turn.line == self.line);
-        state.machine.leave(self.line);
+        state.waiting.remove(&self.connection);
+        state.offered.take_if(|(slot, _)| slot.connection == self.connection);
+        state.machine.remove(self.connection);
         self.upload.0.reschedule(&mut state);
     }
 }
 
-impl Drop for UploadSlot {
+impl Drop for UploadHandle {
     fn drop(&mut self) {
         self.leave_queue();
     }

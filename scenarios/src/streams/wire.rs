@@ -156,13 +156,13 @@ impl Wire {
                 // A busy connection yields its share to the others.
                 let is_free = line.free_at <= now;
                 let waits = line.mux.waits().map(|waits| waits && is_free);
-                limit.upload.ask((*peer, line.number), waits);
+                limit.upload.request((*peer, line.number), waits);
             }
-            let Some(turn) = limit.upload.next(now) else { return };
-            let peer = turn.line.0;
+            let Some(slot) = limit.upload.next(now) else { return };
+            let peer = slot.connection.0;
             let Some(line) = lines.get_mut(&peer) else { return };
             let mut batch = Vec::new();
-            line.mux.gather_of(turn.class, turn.bytes, &mut batch);
+            line.mux.gather_of(slot.class, slot.bytes, &mut batch);
             limit.upload.wrote(batch.len() as u64, now);
             limit.sent(batch.len() as u64, now);
             line.send(peer, batch, (now, *bytes_per_ms), fx);
@@ -202,7 +202,7 @@ impl Machine for Wire {
                 if let Some(line) = self.lines.remove(&peer)
                     && let Some(limit) = &mut self.limit
                 {
-                    limit.upload.leave((peer, line.number));
+                    limit.upload.remove((peer, line.number));
                 }
                 if up {
                     self.count += 1;
@@ -250,7 +250,7 @@ impl Machine for Wire {
         let Some(limit) = &self.limit else {
             return earliest(resumes, waits.map(|line| line.free_at).min());
         };
-        // Idle connections have already requested a turn.
+        // Idle connections have already requested a slot.
         let busy = waits.map(|line| line.free_at).filter(|free_at| *free_at > self.now).min();
         earliest(limit.upload.deadline(), earliest(resumes, busy))
     }

@@ -13,7 +13,7 @@ use tokio_rustls::TlsStream;
 use super::{Connections, MuxStream, Priority};
 use crate::net::tls::{Expiry, Identity};
 use crate::net::traffic::Tally;
-use crate::net::upload::UploadSlot;
+use crate::net::upload::UploadHandle;
 
 /// A byte stream to an authenticated node. It is one stream of a shared connection or, if the peer
 /// does not support multiplexing, a dedicated connection.
@@ -33,7 +33,7 @@ struct Dedicated<S> {
     peer: NodeId,
     lines: Connections,
     /// The connection's handle in the upload limiter, if there is a limit.
-    place: Option<UploadSlot>,
+    upload: Option<UploadHandle>,
     /// The peer's counters. Set after this end's first write, so that unknown peers are not
     /// tracked.
     tally: Option<Tally>,
@@ -46,14 +46,14 @@ impl<S> Stream<S> {
         peer: NodeId,
         lines: Connections,
     ) -> Stream<S> {
-        let (class, slot) = (Class::default(), lines.upload_slot(peer));
+        let (class, upload) = (Class::default(), lines.upload_handle(peer));
         Stream(Kind::Own(Box::new(Dedicated {
             expiry: Some(identity.expiry(&stream)),
             stream,
             class,
             peer,
             lines,
-            place: slot,
+            upload,
             tally: None,
         })))
     }
@@ -183,13 +183,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Dedicated<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut most = bytes.len();
-        if let Some(slot) = &self.place {
+        if let Some(upload) = &self.upload {
             let classes = Class::ALL.map(|class| class == self.class);
-            most = most.min(ready!(slot.poll_turn(classes, cx)).bytes);
+            most = most.min(ready!(upload.poll_slot(classes, cx)).bytes);
         }
         let written = Pin::new(&mut self.stream).poll_write(cx, &bytes[..most]);
-        if let Some(slot) = &self.place {
-            slot.wrote(if let Poll::Ready(Ok(count)) = &written { *count } else { 0 });
+        if let Some(upload) = &self.upload {
+            upload.wrote(if let Poll::Ready(Ok(count)) = &written { *count } else { 0 });
         }
         if let Poll::Ready(Ok(count)) = &written {
             let mut carried = Carried::default();

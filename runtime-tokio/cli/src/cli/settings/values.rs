@@ -8,7 +8,7 @@ use quorate_control::protocol::Failure;
 use quorate_core::audit::MAX_RETENTION_DAYS;
 use quorate_core::content::scrub::MIN_STEP_BYTES;
 use quorate_core::mirror::accounting::NEW_STORE_BYTES;
-use quorate_core::mux::upload::LEAST_BYTES_PER_S;
+use quorate_core::mux::upload::MIN_BYTES_PER_S;
 use quorate_core::providers::LIFE_RANGE_MS;
 use quorate_http::Origins;
 use quorate_runtime_tokio::node::cluster::TimingBounds;
@@ -75,9 +75,9 @@ pub(super) fn election_timeout_us(text: &str) -> Result<u64, Failure> {
 /// Parses a rate in bytes per second.
 pub(super) fn upload_rate(text: &str) -> Result<u64, Failure> {
     match size(text.trim_end_matches("/s"))? {
-        ..LEAST_BYTES_PER_S => Err(Failure::usage(format!(
+        ..MIN_BYTES_PER_S => Err(Failure::usage(format!(
             "the minimum is {} kB per second; below that, heartbeats would not reach peers in time",
-            LEAST_BYTES_PER_S / 1_000
+            MIN_BYTES_PER_S / 1_000
         ))),
         bytes => Ok(bytes),
     }
