@@ -46,6 +46,9 @@ pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "replicas", Functions;
 
 type Outcome<T = ()> = Result<T, String>;
 
+/// The result of an operation that a fault may make fail. Unlike a broken promise, that need not end the run.
+type OperationResult = Result<(), String>;
+
 /// The limits that stay as they are, because they decide whether a replica compares pages, or counts as
 /// diverged. Only the snapshots in a log become frequent.
 const FIXED_LIMITS: &[&str] =

@@ -93,13 +93,14 @@ impl Fleet {
     ) {
         cx.mark("reported");
         // A node that crashed before recording its success does not know of it.
-        let well = self.good_ends.get(&(node, id)).is_some_and(|at| *at <= cx.now());
-        let succeeded = self.went_well.contains(&(node, id));
-        let true_word = if *status == Status::Success { well } else { !succeeded };
+        let has_succeeded = self.good_ends.get(&(node, id)).is_some_and(|at| *at <= cx.now());
+        let knows_of_success = self.went_well.contains(&(node, id));
+        let is_truthful =
+            if *status == Status::Success { has_succeeded } else { !knows_of_success };
         if *status == Status::Success {
             self.went_well.insert((node, id));
         }
-        if !true_word {
+        if !is_truthful {
             cx.fail(format!("a report must match the real outcome: node {node} reported {status:?}, which is false"));
         }
         if self.backs.get(&node).is_some_and(|until| *until > cx.now()) {

@@ -11,6 +11,15 @@ use super::container::Container;
 use super::errors::{ContainerError, UnitError};
 use super::unit::Unit;
 
+/// What a group of processes uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Totals {
+    /// The processor time so far.
+    pub cpu_ms: u64,
+    /// The memory in use.
+    pub memory_bytes: u64,
+}
+
 /// Where systemd's hierarchy is mounted: on a system with cgroup v2, with both versions, and with v1.
 const HIERARCHIES: [&str; 3] =
     ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
@@ -33,11 +42,8 @@ pub async fn container_process(definition: &Definition) -> Result<Option<i32>, C
     Ok(process.and_then(|it| i32::try_from(it).ok()).filter(is_first))
 }
 
-/// Returns the engine's figures for a program's container, if it has any: the processor time in
-/// milliseconds, and the memory in bytes.
-pub async fn container_totals(
-    definition: &Definition,
-) -> Result<Option<(u64, u64)>, ContainerError> {
+/// Returns the engine's figures for a program's container, if it has any.
+pub async fn container_totals(definition: &Definition) -> Result<Option<Totals>, ContainerError> {
     Ok(totals(&ask(definition, "/stats?stream=false&one-shot=true").await?))
 }
 
@@ -50,14 +56,15 @@ async fn ask(definition: &Definition, what: &str) -> Result<Json, ContainerError
     Ok(response.json().await?)
 }
 
-fn totals(stats: &Json) -> Option<(u64, u64)> {
+fn totals(stats: &Json) -> Option<Totals> {
     let cpu_ns = stats["cpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
     let memory = &stats["memory_stats"];
     let bytes = memory["usage"].as_u64().filter(|bytes| *bytes > 0)?;
     // `docker stats` also leaves out the idle page cache. The names are those of cgroup v1 and v2.
     let idle =
         ["total_inactive_file", "inactive_file"].iter().find_map(|it| memory["stats"][it].as_u64());
-    Some((cpu_ns / 1_000_000, bytes.saturating_sub(idle.unwrap_or(0))))
+    let memory_bytes = bytes.saturating_sub(idle.unwrap_or(0));
+    Some(Totals { cpu_ms: cpu_ns / 1_000_000, memory_bytes })
 }
 
 #[cfg(test)]
@@ -75,9 +82,9 @@ mod tests {
         };
         assert_eq!(
             with(json!({ "usage": 900, "stats": { "inactive_file": 200 } })),
-            Some((7, 700))
+            Some(Totals { cpu_ms: 7, memory_bytes: 700 })
         );
-        assert_eq!(with(json!({ "usage": 900 })), Some((7, 900)));
+        assert_eq!(with(json!({ "usage": 900 })), Some(Totals { cpu_ms: 7, memory_bytes: 900 }));
         assert_eq!(with(json!({ "usage": 0 })), None);
         assert_eq!(with(json!({})), None);
     }

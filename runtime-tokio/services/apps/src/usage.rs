@@ -6,6 +6,7 @@ mod processes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use quorate_programs::backend::meter::Totals;
 use quorate_runtime_tokio::host::wall;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -51,8 +52,8 @@ pub(crate) async fn record(mut meter: Meter, history: watch::Sender<History>) {
             let empty = Sample { at_ms: wall().0, millicores: 0, memory_bytes: 0 };
             let mut total = empty;
             let mut services = BTreeMap::new();
-            for (subject, (cpu_ms, memory_bytes)) in &now {
-                let before_ms = before.get(subject).map_or(0, |(cpu_ms, _)| *cpu_ms);
+            for (subject, Totals { cpu_ms, memory_bytes }) in &now {
+                let before_ms = before.get(subject).map_or(0, |totals| totals.cpu_ms);
                 let own =
                     subject.as_ref().map(|(service, _)| services.entry(service).or_insert(empty));
                 for sample in own.into_iter().chain([&mut total]) {

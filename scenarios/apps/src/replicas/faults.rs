@@ -4,9 +4,9 @@
 use quorate_core::replication::local::{Disk, Operation, ReportFlags};
 use quorate_sim::{ensure, require};
 
-use super::Outcome;
 use super::program::{LIMIT_MS, ORIGIN};
 use super::world::World;
+use super::{OperationResult, Outcome};
 use crate::node::disk::FileFault;
 use crate::node::disk::pages::Pages;
 use crate::node::replica::DatabaseCommand;
@@ -119,7 +119,7 @@ fn kill_in_commit(world: &mut World) -> u32 {
     row
 }
 
-fn restart(world: &mut World) -> Outcome<Outcome> {
+fn restart(world: &mut World) -> Outcome<OperationResult> {
     let row = kill_in_commit(world);
     let primary = world.primary;
     let flushed = world.perform(primary, Operation::Flush);
@@ -147,7 +147,7 @@ fn check_reads(world: &World, node: usize) -> Outcome {
     ensure(world.is_disturbed || (reads == 0) == is_deferred, promise, is_deferred, reads)
 }
 
-fn switchover(world: &mut World, node: usize) -> Outcome<Outcome> {
+fn switchover(world: &mut World, node: usize) -> Outcome<OperationResult> {
     let old = world.primary;
     let worked = world.work(4);
     if !world.is_disturbed {
@@ -199,7 +199,7 @@ fn reopening(world: &mut World, node: usize) -> Outcome {
     world.work(2)
 }
 
-fn failover(world: &mut World, node: usize) -> Outcome<Outcome> {
+fn failover(world: &mut World, node: usize) -> Outcome<OperationResult> {
     let old = world.primary;
     world.act(old, |it| it.files_mut().fill_quarantine());
     world.connect(old, false);

@@ -4,8 +4,8 @@ use quorate_core::replication::ChangeId;
 use quorate_core::replication::local::{self, Operation, ReportFlags};
 use quorate_sim::{ensure, require};
 
-use super::Outcome;
 use super::world::{Alarms, World, id};
+use super::{OperationResult, Outcome};
 use crate::node::disk::pages::Pages;
 use crate::node::replica::DatabaseCommand;
 
@@ -56,7 +56,7 @@ impl World {
     }
 
     /// Returns whether a step has succeeded, as it must unless the incident is disturbed.
-    pub(super) fn expect(&self, result: Outcome) -> Outcome<bool> {
+    pub(super) fn expect(&self, result: OperationResult) -> Outcome<bool> {
         match result {
             Err(why) if !self.is_disturbed => {
                 Err(format!("an operation on healthy replicas must succeed: {why}"))
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// Starts the program under the current token, and checks what it finds.
-    pub(super) fn restart(&mut self, node: usize) -> Outcome<Outcome> {
+    pub(super) fn restart(&mut self, node: usize) -> Outcome<OperationResult> {
         let started = self.prepare(node);
         if started.is_ok() {
             let promise = "a program starts with every acknowledged row";
@@ -97,7 +97,7 @@ impl World {
         Ok(started)
     }
 
-    pub(super) fn start(&mut self, node: usize) -> Outcome<Outcome> {
+    pub(super) fn start(&mut self, node: usize) -> Outcome<OperationResult> {
         self.token += 1;
         self.story.push(format!("start on {node}"));
         self.restart(node)

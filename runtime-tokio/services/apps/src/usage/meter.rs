@@ -8,7 +8,7 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::program::backend::Backend;
 use quorate_core::machine::NodeId;
 use quorate_programs::backend::errors::{ContainerError, UnitError};
-use quorate_programs::backend::meter::{container_process, container_totals, unit_group};
+use quorate_programs::backend::meter::{Totals, container_process, container_totals, unit_group};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
@@ -20,9 +20,9 @@ use crate::program::Program;
 /// How long systemd or the container engine may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The processor time so far in milliseconds, and the memory in bytes. A stack has an entry for each
-/// container, under its service and its first process. Any other program has one, under `None`.
-pub(super) type Readings = BTreeMap<Option<(String, i32)>, (u64, u64)>;
+/// What a program uses. A stack has an entry for each container, under its service and its first
+/// process. Any other program has one, under `None`.
+pub(super) type Readings = BTreeMap<Option<(String, i32)>, Totals>;
 
 #[derive(Debug, thiserror::Error)]
 enum MeterError {

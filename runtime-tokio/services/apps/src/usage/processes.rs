@@ -1,34 +1,35 @@
-//! Reads what processes use from `/proc`. Each function returns the processor time in milliseconds and
-//! the memory in bytes, or `None` if the processes have ended or the system has no `/proc`.
+//! Reads what processes use from `/proc`. Each function returns `None` if the processes have ended
+//! or the system has no `/proc`.
 
 use std::fs;
 use std::path::Path;
 
 use nix::unistd::{Pid, SysconfVar, sysconf};
 use quorate_platform::process::descendants;
+use quorate_programs::backend::meter::Totals;
 
 /// Measures a plain program by its `main` process.
-pub(super) fn of_program(main: i32) -> Option<(u64, u64)> {
+pub(super) fn of_program(main: i32) -> Option<Totals> {
     // Its processes all descend from its watchdog, which adopts the orphans.
     let watchdog = counters(main)?.parent;
     sum(counters(watchdog)?.exited_ticks, &descendants(Pid::from_raw(watchdog)))
 }
 
 /// Measures a container by its `first` process.
-pub(super) fn of_container(first: i32) -> Option<(u64, u64)> {
+pub(super) fn of_container(first: i32) -> Option<Totals> {
     counters(first)?;
     sum(0, &[vec![Pid::from_raw(first)], descendants(Pid::from_raw(first))].concat())
 }
 
 /// Measures the processes in a cgroup and in those below it.
-pub(super) fn of_group(group: &Path) -> Option<(u64, u64)> {
+pub(super) fn of_group(group: &Path) -> Option<Totals> {
     let all = members(group);
-    let (cpu_ms, bytes) = sum(0, &all).filter(|_| !all.is_empty())?;
+    let totals = sum(0, &all).filter(|_| !all.is_empty())?;
     // Only the cgroup knows the time of the orphans, which systemd reaps. In version 1 it has no such file.
     let stat = fs::read_to_string(group.join("cpu.stat")).unwrap_or_default();
     let used_us =
         stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse::<u64>().ok());
-    Some((used_us.map_or(cpu_ms, |it| it / 1_000), bytes))
+    Some(Totals { cpu_ms: used_us.map_or(totals.cpu_ms, |us| us / 1_000), ..totals })
 }
 
 fn members(group: &Path) -> Vec<Pid> {
@@ -40,18 +41,18 @@ fn members(group: &Path) -> Vec<Pid> {
 }
 
 /// Adds what `all` use to the `ticks` of the processes that have exited.
-fn sum(mut ticks: u64, all: &[Pid]) -> Option<(u64, u64)> {
+fn sum(mut ticks: u64, all: &[Pid]) -> Option<Totals> {
     let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
     let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
-    let mut bytes = 0;
+    let mut memory_bytes = 0;
     for process in all.iter().map(|it| it.as_raw()) {
         let Counters { own_ticks, exited_ticks, pages, .. } = counters(process).unwrap_or_default();
         ticks += own_ticks + exited_ticks;
         // That figure costs a walk of the page tables, so a single process does without it.
         let shared = (all.len() > 1).then(|| share(process));
-        bytes += shared.flatten().unwrap_or(pages * page_bytes);
+        memory_bytes += shared.flatten().unwrap_or(pages * page_bytes);
     }
-    Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, bytes))
+    Some(Totals { cpu_ms: ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, memory_bytes })
 }
 
 /// Returns a process's resident memory, with each page divided among the processes that share it.
