@@ -156,7 +156,6 @@ fn bugs() -> impl Iterator<Item = &'static planted::Bug> {
         .chain(quorate_core::node::planted::operator::ALL)
         .chain(quorate_control::planted::ALL)
         .chain(quorate_app_host::planted::ALL)
-        .chain(quorate_events::planted::ALL)
 }
 
 /// The process of one run.

@@ -12,7 +12,7 @@ CLUSTER = "core/cluster/src"
 STORE = "core/store/src"
 API = "runtime-tokio/api"
 PROGRAMS = "runtime-tokio/programs/src"
-EVENTS = "runtime-tokio/services/events/src"
+EVENTS = "runtime-tokio/services/apps/src/events"
 LEVEL_1 = f"{CLUSTER}/registry/level.rs"
 LEVEL_3 = f"{CLUSTER}/registry/level/v3.rs"
 
@@ -92,9 +92,9 @@ LIMITS: dict[str, list[Row]] = {
         ("an event", f"{APPS}/event.rs:MAX_VALUE_BYTES"),
         ("events that a node can replay", f"{APPS}/event.rs:MAX_RECENT"),
         ("their total size", f"{APPS}/event.rs:MAX_RECENT_BYTES"),
-        ("subscribers per node", f"{EVENTS}/lib.rs:MAX_LISTENERS"),
+        ("subscribers per node", f"{EVENTS}.rs:MAX_LISTENERS"),
         ("patterns per node; with more, it receives all events", f"{APPS}/event/stream.rs:MAX_SUBJECTS"),
-        ("publishing nodes that a node follows, and subscribing ones", f"{EVENTS}/lib.rs:MAX_NODES"),
+        ("publishing nodes that a node follows, and subscribing ones", f"{EVENTS}.rs:MAX_NODES"),
     ],
     "Listeners": [
         (

@@ -6,19 +6,9 @@
 //! it reconnects, the node has a connection to every other member. In a large mesh it connects only
 //! to the nodes that publish on its subjects. `following` is the subscribing end of such a
 //! connection, and `publishing` is the publishing end. `zones` exchanges events with other zones.
-//!
-//! This package is internal: its stable path is `quorate_app_host::events`.
-#![deny(missing_docs)]
-
-// The simulated operator runs this package on simulated sockets, threads and processes.
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as tokio;
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as tokio_util;
 
 mod following;
 mod links;
-pub mod planted;
 mod publishing;
 mod traces;
 mod zones;

@@ -4,7 +4,7 @@
 //! is its host (`runner`), and performs the steps that start and stop an instance (`steps`).
 //! `quorate-programs` runs each program, under a watchdog ([`guard`]) that stops it before its lease
 //! expires, even if the node has died. `quorate-replica-host` has the [`Database`]s that its commits wait
-//! for, and the links to other [`zones`]. [`events`] and [`services`] are packages of their own too.
+//! for, and the links to other [`zones`]. [`events`] is publish/subscribe, and [`services`] is discovery.
 //!
 //! [`instances`] reaches a program from any node, and [`logs`] serves its [`output`] to other nodes.
 //! [`secrets`], [`artifact`] and [`jobs`] are what their settings name.
@@ -34,6 +34,7 @@ extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
 
+pub mod events;
 mod handle;
 mod inspection;
 pub mod instances;
@@ -51,6 +52,7 @@ mod ring;
 mod runner;
 mod scrub;
 pub mod secrets;
+pub mod services;
 mod serving;
 mod standby_files;
 mod steps;
@@ -96,8 +98,6 @@ pub use handle::{Apps, promote_zone};
 #[doc(hidden)]
 pub use provision::remove_leftover_secrets;
 pub use quorate_database::{Pages, find_corruption};
-pub use quorate_discovery as services;
-pub use quorate_events as events;
 #[doc(hidden)]
 pub use quorate_programs::backend::stack::commands::RESTART as RESTART_SERVICE;
 #[doc(hidden)]

@@ -4,4 +4,5 @@
 quorate_core::machine::bugs! {
     token_outlives_its_program in confinement: "a confined program's token stays valid after the program has stopped"
     stop_without_draining in ingress: "a program is stopped while it answers requests"
+    zone_gap_is_not_reported in events: "subscribers are not told that events from another zone were lost"
 }

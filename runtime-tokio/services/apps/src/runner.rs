@@ -18,8 +18,6 @@ use quorate_core::machine::{Cx, Events, Input, Machine, NodeId};
 use quorate_core::supervisor::{
     Command, Config, Event, Notice, Output, Supervisor, Task, ZoneReply,
 };
-use quorate_discovery::offers::Offers;
-use quorate_discovery::prometheus::host_and_port;
 use quorate_platform::clock::boot_ns;
 use quorate_programs::quoted;
 use quorate_programs::sandbox;
@@ -44,6 +42,8 @@ use crate::instances::{Instances, Refusal};
 use crate::local_state::LocalState;
 use crate::partitions::Partitions;
 use crate::retained::KeptContainers;
+use crate::services::offers::Offers;
+use crate::services::prometheus::host_and_port;
 use crate::steps::Steps;
 use crate::support::advertise_features;
 use crate::undo::{OpenParts, Preparations};

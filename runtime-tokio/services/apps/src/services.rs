@@ -8,19 +8,9 @@
 //! ```text
 //! DATA/services.json      external services registered on this node, with their health checks
 //! ```
-//!
-//! This package is internal: its stable path is `quorate_app_host::services`.
-#![deny(missing_docs)]
-
-// The simulated operator runs this package on simulated sockets, threads and processes.
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as tokio;
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as tokio_util;
 
 mod external;
-#[doc(hidden)]
-pub mod offers;
+pub(crate) mod offers;
 pub mod prometheus;
 
 use std::fs::{self, File};

@@ -15,7 +15,7 @@ use crate::tools;
 pub(crate) const RUNTIME: &str = "-p quorate-runtime-tokio -p quorate-platform -p quorate-tests
     -p quorate-control -p quorate-dns -p quorate-etcd -p quorate-http -p quorate-otlp
     -p quorate-ingress -p quorate-stack
-    -p quorate-programs -p quorate-replica-host -p quorate-events -p quorate-discovery
+    -p quorate-programs -p quorate-replica-host
     -p quorate-app-host -p quorate-backup -p quorate-bulk -p quorate-capsule -p quorate-prover
     -p quorate-rows -p quorate-database -p quorate-files -p quorate-gate -p quorate-volume-host
     -p quorate-mount --features quorate-backup/s3";

@@ -18,8 +18,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use crate::MAX_NODES;
-use crate::links::{LATE_ROOM, Links, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY, ROOM};
+use crate::events::MAX_NODES;
+use crate::events::links::{
+    LATE_ROOM, Links, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY, ROOM,
+};
 
 /// Time for which a subject is still requested after its last subscriber has left, in case that
 /// subscriber reconnects.

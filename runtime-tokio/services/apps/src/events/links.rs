@@ -9,7 +9,7 @@ use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::traces::EventTraces;
+use crate::events::traces::EventTraces;
 
 /// The endpoint on which nodes request events from each other. A connection starts with a request.
 pub(crate) const ROOM: &str = "events";

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
-use crate::MAX_NODES;
-use crate::links::{HEARTBEAT_INTERVAL, LATE_ROOM, Links, PEER_TIMEOUT, ROOM};
+use crate::events::MAX_NODES;
+use crate::events::links::{HEARTBEAT_INTERVAL, LATE_ROOM, Links, PEER_TIMEOUT, ROOM};
 
 /// Maximum size of a request, in bytes.
 const MAX_REQUEST_BYTES: usize = MAX_SUBJECTS * (MAX_SUBJECT_BYTES + 2) + 64;

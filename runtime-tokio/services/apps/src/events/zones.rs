@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use crate::links::{HEARTBEAT_INTERVAL, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY};
-use crate::{Events, MAX_NODES, SubscriptionUpdate};
+use crate::events::links::{HEARTBEAT_INTERVAL, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY};
+use crate::events::{Events, MAX_NODES, SubscriptionUpdate};
 
 const ROOM: &str = "zone-events";
 

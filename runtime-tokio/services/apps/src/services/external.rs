@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-use crate::{instance, replace};
+use crate::services::{instance, replace};
 
 const FILE: &str = "services.json";
 /// Maximum number of external instances that one node health-checks.

@@ -15,11 +15,11 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
 use tokio::sync::watch;
 
-use crate::address;
+use crate::services::address;
 
 /// The services that this node's applications publish. See the [module documentation](self).
 #[derive(Debug)]
-pub struct Offers {
+pub(crate) struct Offers {
     node: Node,
     notes: EphemeralKeys,
     programs: SortedMap<Name, PublishedProgram>,
@@ -43,12 +43,12 @@ struct PublishedProgram {
 }
 
 impl Offers {
-    pub fn new(node: Node, notes: EphemeralKeys) -> Offers {
+    pub(crate) fn new(node: Node, notes: EphemeralKeys) -> Offers {
         Offers { node, notes, programs: SortedMap::new() }
     }
 
     /// Starts tracking a program that is starting with `definition`.
-    pub fn begin(&mut self, app: &Name, definition: &Arc<Definition>) {
+    pub(crate) fn begin(&mut self, app: &Name, definition: &Arc<Definition>) {
         let program = PublishedProgram {
             definition: Arc::clone(definition),
             is_up: false,
@@ -64,20 +64,20 @@ impl Offers {
 
     /// Publishes the services of a program that is ready. The future waits until they are in the
     /// registry.
-    pub fn publish(&mut self, app: &Name) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn publish(&mut self, app: &Name) -> impl Future<Output = ()> + Send + use<> {
         let touched = self.change(app, |program| program.is_up = true);
         self.notes.until_written(touched)
     }
 
     /// Withdraws a program's services. The future waits until they are removed from the registry.
-    pub fn withdraw(&mut self, app: &Name) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn withdraw(&mut self, app: &Name) -> impl Future<Output = ()> + Send + use<> {
         let touched = self.change(app, |program| program.is_up = false);
         self.programs.remove(app);
         self.notes.until_written(touched)
     }
 
     /// Records the result of a health check. `cause` is set if it failed.
-    pub fn on_health_check(&mut self, app: &Name, cause: Option<&String>) {
+    pub(crate) fn on_health_check(&mut self, app: &Name, cause: Option<&String>) {
         self.change(app, |program| {
             program.state = program.answers.heard(cause.is_none());
             program.why = cause.cloned().unwrap_or_default();
@@ -85,13 +85,13 @@ impl Offers {
     }
 
     /// Returns where a program's named checks record their results.
-    pub fn checks(&self, app: &Name) -> Option<watch::Sender<ServiceChecks>> {
+    pub(crate) fn checks(&self, app: &Name) -> Option<watch::Sender<ServiceChecks>> {
         self.programs.get(app).map(|program| program.checks.clone())
     }
 
     /// Applies changes to the services in each definition, provided that it still describes the
     /// running program. Also picks up a change of the node's address.
-    pub fn reconcile(&mut self, view: &View) {
+    pub(crate) fn reconcile(&mut self, view: &View) {
         let apps: Vec<Name> = self.programs.keys().cloned().collect();
         for app in apps {
             let latest = view.app(&app).map(|app| &app.definition);

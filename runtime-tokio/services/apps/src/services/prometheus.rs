@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::{Known, replace};
+use crate::services::{Known, replace};
 
 /// Delay before a failed write of the file is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
