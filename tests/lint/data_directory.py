@@ -9,7 +9,7 @@ from quorate_harness.data_directory import DECLARATION, RESERVED, ROWS, TABLES, 
 
 PAGE = Path("docs/reference/data-directory.md")
 OWN_FILES = Path("runtime-tokio/platform/src/own_files.rs")
-FILE_ARCHIVE = Path("runtime-tokio/replication/files/src/config.rs")
+FILE_ARCHIVE = Path("runtime-tokio/daemon/replication/files/src/config.rs")
 SCRUBBER = Path("runtime-tokio/src/scrub/state_files.rs")
 HEADER = ["file", "contents", "checksum", "other copies", "on damage", "in a backup"]
 # The page names these directories once, above their tables.

@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 GUARDED = [
-    "runtime-tokio/replication/database/src",
-    "runtime-tokio/replication/host/src",
+    "runtime-tokio/daemon/replication/database/src",
+    "runtime-tokio/daemon/apps/replicas/src",
 ]
 # Its types may be named: they open nothing.
 TYPES = r"(?:File|FileTimes|Metadata)\b"

@@ -18,7 +18,7 @@ from access_site import Guarded, Request, b64
 from quorate_harness import ROOT
 
 TABLE = Path(__file__).with_name("policy.txt")
-API = ROOT / "runtime-tokio/api"
+DAEMON = ROOT / "runtime-tokio/daemon"
 KEY = "team/a"
 TOKENS = {
     "full": [],
@@ -94,7 +94,7 @@ def http_requests(node: Guarded, token: str) -> Iterator[tuple[str, Request]]:
 
 
 def etcd_requests() -> Iterator[tuple[str, Request]]:
-    for name in re.findall(r'route\("[^"]+", &\["([^"]+)"', (API / "etcd/src/routes.rs").read_text()):
+    for name in re.findall(r'route\("[^"]+", &\["([^"]+)"', (DAEMON / "etcd/src/routes.rs").read_text()):
         body = ETCD_BODIES.get(name, {"key": b64(KEY), "name": b64(KEY), "ID": 4242, "lease": 0})
         if name in ("lock/lock", "election/campaign"):
             # With a lease that does not exist, it does not wait for an earlier holder.
@@ -103,7 +103,7 @@ def etcd_requests() -> Iterator[tuple[str, Request]]:
 
 
 def consul_requests() -> Iterator[tuple[str, Request]]:
-    for template in re.findall(r'\.route\("([^"]+)"', (API / "http/src/consul.rs").read_text()):
+    for template in re.findall(r'\.route\("([^"]+)"', (DAEMON / "http/src/consul.rs").read_text()):
         yield f"GET {template}", Request("consul", "GET", re.sub(r"{\w+}", "any", template))
 
 

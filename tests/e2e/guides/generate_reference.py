@@ -38,7 +38,7 @@ from reference_limits import limit_rows
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = ROOT / "docs/reference"
 SETTINGS_SOURCE = ROOT / "runtime-tokio/cli/src/cli/settings/table.rs"
-METRICS_SOURCE = ROOT / "runtime-tokio/api/http/src/metrics"
+METRICS_SOURCE = ROOT / "runtime-tokio/daemon/http/src/metrics"
 ALERTS = ROOT / "docs/monitoring/alerts.yml"
 REGION = re.compile(r"(<!-- generated: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 STARTUP_SECONDS = 60

@@ -10,9 +10,9 @@ from pathlib import Path
 APPS = "core/apps/src"
 CLUSTER = "core/cluster/src"
 STORE = "core/store/src"
-API = "runtime-tokio/api"
-PROGRAMS = "runtime-tokio/programs/src"
-EVENTS = "runtime-tokio/services/apps/src/events"
+DAEMON = "runtime-tokio/daemon"
+PROGRAMS = "runtime-tokio/daemon/apps/programs/src"
+EVENTS = "runtime-tokio/daemon/apps/host/src/events"
 LEVEL_1 = f"{CLUSTER}/registry/level.rs"
 LEVEL_3 = f"{CLUSTER}/registry/level/v3.rs"
 
@@ -99,10 +99,10 @@ LIMITS: dict[str, list[Row]] = {
     "Listeners": [
         (
             "connections to the HTTP API or the etcd listener",
-            f"{API}/control/src/access/connections.rs:MAX_CONNECTIONS",
+            f"{DAEMON}/control/src/access/connections.rs:MAX_CONNECTIONS",
         ),
-        ("the headers of a request to the HTTP API", f"{API}/http/src/listener.rs:MAX_HEADERS_BYTES"),
-        ("the body of a request to `/v1/call`", f"{API}/http/src/gateway.rs:MAX_BODY_BYTES"),
+        ("the headers of a request to the HTTP API", f"{DAEMON}/http/src/listener.rs:MAX_HEADERS_BYTES"),
+        ("the body of a request to `/v1/call`", f"{DAEMON}/http/src/gateway.rs:MAX_BODY_BYTES"),
         ("watches of etcd clients, per node", f"{CLUSTER}/registry/kv/watches.rs:MAX_WATCHES"),
     ],
     "Mirrors and rollouts": [

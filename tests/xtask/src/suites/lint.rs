@@ -53,7 +53,7 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     cmd!(sh, "python3 tests/lint/doc_links.py").run()?;
 
     let tsc = tools::typescript(cx)?.join(".bin/tsc");
-    let console = "runtime-tokio/api/http/src/console/web";
+    let console = "runtime-tokio/daemon/http/src/console/web";
     cmd!(sh, "{tsc} --project {console}").run()?;
     let biome = tools::npm(cx, "biome", "@biomejs/biome@2.6.13")?.join(".bin/biome");
     {

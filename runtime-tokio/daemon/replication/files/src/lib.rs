@@ -30,7 +30,7 @@ mod memo;
 #[cfg(target_os = "linux")]
 mod mounts;
 #[cfg(all(test, target_os = "linux"))]
-#[path = "../../../../tests/harness/not_run.rs"]
+#[path = "../../../../../tests/harness/not_run.rs"]
 mod not_run;
 mod owners;
 mod quarantine;
