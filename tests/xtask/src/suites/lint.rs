@@ -19,7 +19,7 @@ pub(crate) fn clippy(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "cargo clippy {scope...} --test '*' -- -D warnings").run()?)
 }
 
-/// Python, JavaScript, cycles between Rust modules, the form of planted bugs, and the use of `std::fs`.
+/// Python, JavaScript, cycles between modules and between folders, the form of planted bugs, and the use of `std::fs`.
 pub(crate) fn scripts(cx: &Context) -> Result {
     let sh = &cx.sh;
     let cache = cx.target.join("lint");
@@ -33,6 +33,7 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     let typed = cmd!(sh, "git ls-files '*.py' :!tests/e2e/mount :!tests/interop/etcd").read()?;
     cmd!(sh, "{bin}/mypy --strict --cache-dir {cache}/mypy").args(typed.lines()).quiet().run()?;
     cmd!(sh, "python3 tests/lint/circles.py").run()?;
+    cmd!(sh, "python3 tests/lint/folders.py").run()?;
 
     let expression = r"\bbug!\([a-z_0-9]+\)";
     let search = cmd!(sh, "git grep -nE {expression} -- core runtime-tokio :!core/machine");
