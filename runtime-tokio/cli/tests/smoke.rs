@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -106,8 +107,9 @@ async fn survives_a_crash_and_a_partition(cluster: &DevCluster) {
     cluster.expect("n2 reg put mode fast", "").await;
     cluster.expect("n3 lock job -- echo locked", "locked").await;
 
-    // The program records the data directory of its node.
+    // The program records the data directory of its node. Under root, it has a user of its own.
     let (home, names) = (cluster.home.path(), ["n1", "n2", "n3"]);
+    fs::set_permissions(home, fs::Permissions::from_mode(0o777)).unwrap();
     let (definition, record) = (home.join("app.toml"), home.join("where"));
     let script = format!(
         "echo $QUORATE_DATA/ > {0}.new && mv {0}.new {0} && exec sleep 3600",

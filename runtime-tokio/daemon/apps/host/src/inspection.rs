@@ -61,6 +61,10 @@ pub(crate) enum Obstacle {
         "the user `{0}` cannot write to the directory of its database: run `chown {0} {1}`, or set `user = \"root\"`"
     )]
     ReadOnly(String, PathBuf),
+    #[error(
+        "its own user `{0}` cannot write to {1}: set `user` to that directory's owner, or run `chown -R {0} {1}`"
+    )]
+    ForeignFiles(String, PathBuf),
     #[error("`{0}` is missing: install it")]
     NoScript(String),
     #[error("`{0}` is missing or not executable: install it")]
@@ -177,10 +181,10 @@ impl Inspector {
         all.filter(move |_| is_on_host)
     }
 
-    /// Checks that the programs and scripts of `run`, `release` and jobs exist, and can write their databases.
+    /// Checks that the programs and scripts of `run`, `release` and jobs exist, and can write their data.
     pub(crate) fn check_own_commands(&self) -> Result<(), Obstacle> {
         self.own_commands().try_for_each(|words| self.check_command(words))?;
-        self.check_database_directories()
+        self.check_data_directories()
     }
 
     fn obstacles(&self, snapshots: Option<&Path>) -> Vec<String> {
@@ -195,7 +199,7 @@ impl Inspector {
             self.check_space(),
             self.check_inodes(),
             self.check_owners(),
-            self.check_database_directories(),
+            self.check_data_directories(),
             definition.dir.as_ref().map_or(Ok(()), |dir| self.check_access(Path::new(dir))),
             snapshots.map_or(Ok(()), check_shared),
         ];
@@ -275,9 +279,22 @@ impl Inspector {
         find_user(name).ok().filter(|user| user.uid != 0)
     }
 
-    /// SQLite creates the WAL beside the database.
-    fn check_database_directories(&self) -> Result<(), Obstacle> {
+    fn check_data_directories(&self) -> Result<(), Obstacle> {
         let Some(user) = self.unprivileged_user() else { return Ok(()) };
+
+        // The start takes over only root's directories.
+        let is_foreign = |path: &PathBuf| {
+            fs::metadata(path).is_ok_and(|it| it.uid() != 0) && is_denied(&user, path, WRITE)
+        };
+        let files = self.definition.files.iter();
+        let mut files = files.map(|it| path_of(&self.folder, &self.definition.name, it));
+        if let Some(directory) =
+            files.find(is_foreign).filter(|_| own_user::IDS.contains(&user.uid))
+        {
+            return Err(Obstacle::ForeignFiles(user.name, directory));
+        }
+
+        // SQLite creates the WAL beside the database.
         let mut foreign = foreign_directories(&self.folder, &self.definition).into_iter();
         let closed = foreign.find(|it| !self.is_replicated(it) && is_denied(&user, it, WRITE));
         closed.map_or(Ok(()), |directory| Err(Obstacle::ReadOnly(user.name, directory)))

@@ -166,12 +166,17 @@ impl Secrets {
     }
 
     async fn removed(&self, known: &Known) -> Vec<NodeId> {
+        // An external registry has no members.
+        let members = self.cluster.status().await.map_or_default(|it| it.members);
+        let has_left = |node| !members.is_empty() && members.iter().all(|it| it.node != node);
+        let has_left = |node| !self.cluster.is_external() && has_left(node);
+
         let mut removed = Vec::new();
         for node in known.nodes() {
             let standing = self.node.standing(node).await;
             // A revoked key leaves its member forked until a new one is approved.
             let has_no_key = matches!(standing, Ok(Some(State::Removed | State::Forked)));
-            removed.extend(has_no_key.then_some(node));
+            removed.extend((has_no_key || has_left(node)).then_some(node));
         }
         removed
     }

@@ -56,8 +56,11 @@ pub(super) struct NewProject<'a> {
 impl Apps<'_> {
     pub(super) async fn open_project(&self, stack: &Stack) -> Result<Project, Failure> {
         let value = Secrets::new(&self.handles.node).open(stack.project.as_str()).await;
-        let value = value.map_err(|error| {
-            Failure::refused(format!("its Compose project is missing: {error}"))
+        let value = value.map_err(|error| match error {
+            secrets::SecretError::Unreadable(_) => Failure::refused(
+                "this node cannot read its Compose project: use a node that runs applications",
+            ),
+            error => Failure::refused(format!("its Compose project is missing: {error}")),
         })?;
         Project::decode(value.expose()).map_err(|error| Failure::refused(error.to_string()))
     }

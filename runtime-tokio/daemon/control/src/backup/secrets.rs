@@ -96,7 +96,14 @@ pub(super) async fn recover_artifact(
 ) -> Result<bool, Failure> {
     let store = ArtifactStore::new(&handles.node);
     let failed = |error| artifact_failure(handles, error);
-    if store.find(artifact, Read::Linearizable).await.map_err(failed)?.is_some() {
+    let stored = store.find(artifact, Read::Linearizable).await.map_err(failed)?;
+    let is_readable = match stored.map(|it| it.key) {
+        // Every node that could read the key may be gone.
+        Some(Some((name, sealed))) => open_key(handles, &name, &sealed).await.is_some(),
+        Some(None) => true,
+        None => false,
+    };
+    if is_readable {
         return Ok(true);
     }
 

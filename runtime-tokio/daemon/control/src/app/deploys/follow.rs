@@ -8,6 +8,7 @@ use quorate_core::apps::definition::release::OUTPUT_NAME;
 use quorate_core::apps::definition::release::undo::{Obstacle, Stage};
 use quorate_core::apps::deploy::progress::{Step, step};
 use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, awaits_first_version, is_working};
+use quorate_core::apps::program::own_user;
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::stack;
 use quorate_core::apps::values::Name;
@@ -157,6 +158,15 @@ impl Apps<'_> {
         };
         let mut message = format!("deploy {number} of `{name}` failed{}. ", locate(names, cause));
         message += &aftermath(view, names, deploy);
+
+        // Whoever runs the node as root sees the files that the program calls missing or forbidden.
+        let has_own_user = definition.user.as_deref().and_then(own_user::id_of).is_some();
+        let has_worked = view.deploys(name).any(|it| it.was_ready);
+        if has_own_user && !has_worked && cause.node.is_some() {
+            message += ". It runs as a user of its own, who cannot write to its artifact or read root's \
+                        private files: if it needs to, set `user = \"root\"`";
+        }
+
         let failure = Failure::failed(message).with("deploy", *number);
         Err(failure.with("log", self.last_lines(deploy, cause).await))
     }
