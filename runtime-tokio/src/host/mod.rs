@@ -194,13 +194,13 @@ where
         link_queue_bytes: settings.link_queue_bytes,
         max_connections: settings.max_connections,
     });
+
     let mut local_addr = None;
+    let limit = settings.handshake_timeout;
     let pulse = Liveness { keepalive: settings.keepalive, idle: settings.idle_timeout };
     if let Some(addr) = settings.listen.clone() {
-        let bound = match net.bind(&addr).await {
-            Ok(listener) => listener.local_addr().map(|addr| (listener, addr)),
-            Err(error) => Err(error),
-        };
+        let bound = net.bind(&addr).await;
+        let bound = bound.and_then(|listener| listener.local_addr().map(|addr| (listener, addr)));
         let (listener, bound) = bound.map_err(|error| HostError::Bind { addr, error })?;
         local_addr = Some(bound);
         let door = Acceptor {
@@ -208,7 +208,7 @@ where
             identity: identity.clone(),
             closings: Arc::clone(&outbox.closings),
             tasks: tasks.clone(),
-            limit: settings.handshake_timeout,
+            limit,
             pulse,
             handshakes: Handshakes::new(
                 settings.max_handshakes,
@@ -217,6 +217,7 @@ where
         };
         tasks.spawn(task::boxed(door.accept_all(listener, inbox.clone())));
     }
+
     // Peers that this process dialled can also open streams to it. Only the listening host and
     // hosts with a named endpoint accept them.
     let door = settings.room.as_deref().or(settings.listen.as_ref().map(|_| ""));
@@ -228,11 +229,11 @@ where
             }
         }));
     }
+
     let LanePositions { store, journal } = outbox.log.next();
     span.in_scope(|| info!(addr = local_addr, log = store, journal, "starting"));
     let guard = tasks.stop.clone().drop_guard();
     let stop_guard = stop.clone().drop_guard();
-    let limit = settings.handshake_timeout;
     let host = Host {
         machine,
         stepper: Stepper::new(recorder),

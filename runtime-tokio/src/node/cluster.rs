@@ -197,7 +197,7 @@ impl Cluster {
         self.require_own()?;
         let (sender, receiver) = oneshot::channel();
         let init = move |delegate: &mut NodeDelegate, actions: &mut Actions<'_, _>| {
-            delegate.init(sender, actions)
+            delegate.init(sender, actions);
         };
         self.handle.tell_delegate(init).await?;
         receiver.await.map_err(|_| ClusterError::Stopped)??;
@@ -413,7 +413,7 @@ impl Drop for ClusterWatch {
         } else if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(runtime.spawn(task::boxed(async move {
                 let end = handle.tell_delegate(move |delegate, actions| {
-                    delegate.unwatch_cluster(watch, actions)
+                    delegate.unwatch_cluster(watch, actions);
                 });
                 // Ignore the error: a stopped node has no watches.
                 let _ = end.await;

@@ -302,7 +302,7 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         self.handle
             .with_delegate(move |_, actions| {
-                actions.load(positions, |found| drop(sender.send(found)))
+                actions.load(positions, |found| drop(sender.send(found)));
             })
             .await?;
         receiver.await.map_err(|_| NodeError::Stopped)

@@ -407,7 +407,7 @@ impl Node {
         let context = span.as_ref().map(Span::context);
         self.handle
             .with_delegate(move |delegate, actions| {
-                delegate.write(changes, context, sender, actions)
+                delegate.write(changes, context, sender, actions);
             })
             .await?;
         Ok(async {

@@ -263,7 +263,7 @@ impl Node {
         let to_load = positions.clone();
         self.handle
             .with_delegate(move |_, actions| {
-                actions.load(to_load, |found| drop(sender.send(found)))
+                actions.load(to_load, |found| drop(sender.send(found)));
             })
             .await?;
         let found = receiver.await.map_err(|_| NodeError::Stopped)?;

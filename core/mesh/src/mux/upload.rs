@@ -252,7 +252,7 @@ mod tests {
         let [pages, updates] = [wrote[&(connection(1, 1), 2)], wrote[&(connection(2, 2), 1)]];
         assert!(updates.abs_diff(4 * pages) <= updates / 50, "{wrote:?}");
         requests.iter().for_each(|(connection, class)| {
-            upload.request(*connection, [0, 1, 2].map(|n| n == *class as usize))
+            upload.request(*connection, [0, 1, 2].map(|n| n == *class as usize));
         });
         upload.request(connection(3, 3), [true, false, false]);
         assert_eq!(upload.next(Time(20_000 * MS)).unwrap().connection, connection(3, 3));

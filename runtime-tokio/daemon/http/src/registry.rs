@@ -321,7 +321,7 @@ fn referenced_keys_and_leases<'a>(
             keys.push(key);
         }
         ClusterRequest::KeepAlive { lease } | ClusterRequest::Revoke { lease } => {
-            leases.extend([*lease])
+            leases.extend([*lease]);
         }
         ClusterRequest::Campaign { name, lease, .. } | ClusterRequest::Withdraw { name, lease } => {
             keys.push(name);

@@ -438,25 +438,23 @@ pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failur
         }
         RegCommand::Limits(limits) => within(limits.limit, limits.into()),
         RegCommand::Import(_) => unreachable!("an import is not a single request"),
-        RegCommand::Lease { command } => match command {
-            LeaseCommand::Grant { ttl, id, limit } => {
-                let ttl_ms = millis(ttl);
-                within(
-                    limit,
-                    id.map_or(ClusterRequest::Grant { ttl_ms }, |lease| ClusterRequest::GrantId {
-                        lease,
-                        ttl_ms,
-                    }),
-                )
-            }
-            LeaseCommand::KeepAlive { lease, limit } => {
-                within(limit, ClusterRequest::KeepAlive { lease })
-            }
-            LeaseCommand::Revoke { lease, limit } => {
-                within(limit, ClusterRequest::Revoke { lease })
-            }
-        },
+        RegCommand::Lease { command } => lease_request(command),
     })
+}
+
+fn lease_request(command: LeaseCommand) -> Request {
+    match command {
+        LeaseCommand::Grant { ttl, id: None, limit } => {
+            within(limit, ClusterRequest::Grant { ttl_ms: millis(ttl) })
+        }
+        LeaseCommand::Grant { ttl, id: Some(lease), limit } => {
+            within(limit, ClusterRequest::GrantId { lease, ttl_ms: millis(ttl) })
+        }
+        LeaseCommand::KeepAlive { lease, limit } => {
+            within(limit, ClusterRequest::KeepAlive { lease })
+        }
+        LeaseCommand::Revoke { lease, limit } => within(limit, ClusterRequest::Revoke { lease }),
+    }
 }
 
 /// Builds the control request for `quorate stepdown`.

@@ -19,7 +19,7 @@ use quorate_stack::{ImageVolumes, Project, plan_of_earlier_release};
 use tokio::task::JoinSet;
 
 use super::artifacts::eligible_nodes;
-use super::stacks::{NewProject, stack_of};
+use super::stacks::{NewProject, project_failure, stack_of};
 use super::{Apps, node_names};
 use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
@@ -74,7 +74,7 @@ impl Apps<'_> {
         let mut project = None;
         if self.load_secrets().await?.get(secret).is_some() {
             let opened = Secrets::new(&self.handles.node).open(secret).await;
-            project = Some(opened.map_err(|error| Failure::refused(error.to_string()))?);
+            project = Some(opened.map_err(project_failure)?);
         }
         let has_worked = removed.is_some() || self.has_worked(&view, name).await;
         let is_stopped = view.app(name).is_some_and(|it| it.stopped);

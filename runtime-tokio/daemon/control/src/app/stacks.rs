@@ -53,15 +53,20 @@ pub(super) struct NewProject<'a> {
     is_stored: bool,
 }
 
+/// The usual advice, to set the secret again, would overwrite the project.
+pub(super) fn project_failure(error: secrets::SecretError) -> Failure {
+    match error {
+        secrets::SecretError::Unreadable(_) => Failure::refused(
+            "this node cannot read its Compose project: use a node that runs applications",
+        ),
+        error => Failure::refused(format!("its Compose project is missing: {error}")),
+    }
+}
+
 impl Apps<'_> {
     pub(super) async fn open_project(&self, stack: &Stack) -> Result<Project, Failure> {
         let value = Secrets::new(&self.handles.node).open(stack.project.as_str()).await;
-        let value = value.map_err(|error| match error {
-            secrets::SecretError::Unreadable(_) => Failure::refused(
-                "this node cannot read its Compose project: use a node that runs applications",
-            ),
-            error => Failure::refused(format!("its Compose project is missing: {error}")),
-        })?;
+        let value = value.map_err(project_failure)?;
         Project::decode(value.expose()).map_err(|error| Failure::refused(error.to_string()))
     }
 

@@ -195,7 +195,6 @@ impl ReplicaTask {
         let waiting = Arc::clone(&delegate.waiting);
         let mut overrun = delegate.overrun.subscribe();
 
-        let room = room_of(spec);
         let storage = open_log(&spec.folder, Storage::open).await?;
         let log = storage.probe();
         let setup = Setup {
@@ -207,7 +206,7 @@ impl ReplicaTask {
             identity: node_context.identity.clone(),
             storage,
             journal: None,
-            settings: Settings { room: Some(room.clone()), ..Settings::default() },
+            settings: Settings { room: Some(room_of(spec)), ..Settings::default() },
         };
         let mut running = quorate_runtime_tokio::host::start(setup).await?;
         let handle = running.handle();
@@ -238,7 +237,7 @@ impl ReplicaTask {
         let copy = BackgroundTasks {
             node_context,
             spec,
-            room: &room,
+            room: &room_of(spec),
             handle: &handle,
             jobs: &jobs,
             found: &found,
@@ -246,11 +245,10 @@ impl ReplicaTask {
             failed,
         };
 
-        let early = |_| DatabaseError::ThreadExited;
         let result = tokio::select! {
             () = self.until_ready_to_close() => None,
             // Without a request to close, it ends well only after a recovery. The loop then reopens it.
-            ended = &mut ended => return ended.map_err(early).flatten(),
+            ended = &mut ended => return ended.map_err(|_| DatabaseError::ThreadExited)?,
             stopped = running.stopped() => Some(stopped.map_err(DatabaseError::Host)),
             Ok(_) = overrun.wait_for(|overrun| *overrun) => Some(Err(DatabaseError::Overrun)),
             () = self.run_tasks(&copy, &progress) => Some(Ok(())),
@@ -263,7 +261,7 @@ impl ReplicaTask {
         }
 
         self.request_close(&copy).await;
-        ended.await.map_err(early).flatten()
+        ended.await.map_err(|_| DatabaseError::ThreadExited)?
     }
 
     /// Waits until the replica must be closed. A stopped application's file may then be changed by hand, which
