@@ -511,7 +511,7 @@ fn cluster_commands_explain_their_prerequisites() {
     node.run(&["cluster", "remove", &stranger.id]).refused(3);
     // A single node is a valid cluster.
     node.run(&["reg", "put", "k", "v"]).ok();
-    node.run(&["reg", "put", &"k".repeat(5_000), "v"]).refused(2);
+    node.run(&["reg", "put", &"k".repeat(70_000), "v"]).refused(2);
     for bad in [
         &["reg", "txn", "--if", "nonsense"][..],
         &["reg", "put", "k", "v", "--fence", "x"],

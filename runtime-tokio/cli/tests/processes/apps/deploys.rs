@@ -175,8 +175,8 @@ async fn data_in_the_artifact_is_reported_and_a_new_application_is_released_agai
         node.until_shop("it warns", |it| it.to_string().contains("own in its artifact")).await;
         node.until_shop("it is ready", |status| status["state"] == "ready").await;
         fs::write(shop.home.path().join("serve"), format!("{script}# 2\n")).unwrap();
-        let refused = node.run(&["app", "apply", file.to_str().unwrap()]).refused(4);
-        assert!(refused.contains("--without artifact"), "{refused}");
+        let refused = node.run(&["app", "apply", file.to_str().unwrap()]);
+        assert!(refused.code == 4 && refused.err.contains("--without artifact"), "{refused:?}");
         fs::write(shop.home.path().join("serve"), script).unwrap();
         node.run(&["app", "remove", "shop"]).ok();
     }
