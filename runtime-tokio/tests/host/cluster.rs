@@ -490,6 +490,7 @@ async fn start_compacting(dir: &Path) -> (Node, RunningNode) {
 fn segments(dir: &Path) -> Vec<OsString> {
     let names = std::fs::read_dir(dir.join(JOURNAL_DIR)).unwrap();
     let mut names: Vec<OsString> = names.map(|entry| entry.unwrap().file_name()).collect();
+    names.retain(|name| name.as_encoded_bytes().ends_with(b".journal"));
     names.sort();
     names
 }

@@ -148,7 +148,7 @@ pub fn snapshot(bytes: &[u8]) -> bool {
     assert_eq!(again.as_ref(), Ok(&registry), "the snapshot must round-trip");
     // Applying further proposals to an accepted snapshot must not panic.
     let mut registry = registry;
-    let (Some(index), at_ms) = (registry.revision().checked_add(1), registry.clock_ms()) else {
+    let (Some(index), at_ms) = (registry.index().checked_add(1), registry.clock_ms()) else {
         return true;
     };
     let key = Bytes::from_static(b"k");
