@@ -138,7 +138,7 @@ impl Live {
         let result = self.repeat(attempt);
 
         let mut busy = busy();
-        debug_assert!(busy.since.is_some(), "a request is within a busy period");
+        quorate_machine::invariant!(busy.since.is_some(), "a request is within a busy period");
         busy.requests -= 1;
         if busy.requests == 0 {
             let spent = busy.since.take().map_or(Duration::ZERO, |since| since.elapsed());

@@ -300,7 +300,7 @@ impl Volume {
                 .inspect_err(|failure| self.fail(failure))?;
 
             state = self.lock()?;
-            debug_assert!(state.sync_files.is_none(), "fsyncs never overlap");
+            quorate_machine::invariant!(state.sync_files.is_none(), "fsyncs never overlap");
             state.sync_files = Some(files);
             self.call(&mut state, |replica, io| replica.on_synced(io, sync))?;
             if state.sleepers > 0 {
