@@ -14,8 +14,8 @@ from tempfile import TemporaryDirectory
 import quorate_harness
 from quorate_harness import OwnerConnection, retry
 
-ENVIRONMENT = {"PATH": os.environ["PATH"]}
-"""Without the caller's collector, proxy and settings."""
+ENVIRONMENT = {name: os.environ[name] for name in ("PATH", "QUORATE_NO_APP_USERS")}
+"""Without the caller's collector, proxy and settings. The harness sets the second variable."""
 
 
 class Node(quorate_harness.Node):
