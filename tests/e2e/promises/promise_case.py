@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import unittest
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -75,11 +75,11 @@ class Case(unittest.TestCase):
     def background(self, name: str, *command: object) -> Process:
         return self.enterContext(Process(self.directory / f"{name}.log").spawn(*command))
 
-    def apply(self, node: Node, *lines: str) -> None:
+    def apply(self, node: Node, *lines: str, flags: Sequence[str] = ()) -> None:
         """Defines the application `shop`."""
         definition = self.directory / "shop.toml"
         definition.write_text("\n".join(['name = "shop"', *lines]))
-        node.run("app", "apply", definition)
+        node.run("app", "apply", *flags, definition)
 
     def program(self, event: str = "start") -> str:
         return "run = " + shell(f"echo {event} >> {self.events}; exec sleep infinity")

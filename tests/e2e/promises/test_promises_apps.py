@@ -168,7 +168,8 @@ class Applications(Case):
         # A trial would keep one instance on the other version for an hour.
         self.apply(node, pool, self.program("old"), 'update = { strategy = "canary", observe = "1h", within = "2h" }')
         self.await_event("old", 2)
-        self.apply(node, pool, self.program("new"))
+        # During the new version's own trial, a rollback would only abort that.
+        self.apply(node, pool, self.program("new"), flags=["--wait"])
         self.await_event("new", 2)
         node.run("app", "rollback", "shop")
         self.assertEqual(self.await_event("old", 4), ["old", "old", "new", "new", "old", "old"])

@@ -101,7 +101,9 @@ class Restores(Case):
         files = node.data / "apps/shop/files"
 
         def apply(path: str) -> None:
-            self.apply(node, counter(self.events), f'database.main = {{ path = "{path}", copies = 1 }}')
+            other = "new.db" if path == "old.db" else "old.db"
+            database = f'database.main = {{ path = "{path}", copies = 1 }}'
+            self.apply(node, counter(self.events), database, flags=["--without", other])
 
         apply("old.db")
         self.await_event("1")

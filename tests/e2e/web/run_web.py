@@ -69,6 +69,10 @@ def no_request_fails_in_deploys_and_switchovers(site: Site) -> None:
             load.await_progress()
     assert not load.failed, load.failed
     print(f"  {ROUNDS} deploys and switchovers, {len(load.acknowledged)} requests, none failed")
+
+    # Most of those were replaced during their trial. Only versions that have passed it displace older artifacts.
+    for version in "abcdef":
+        site.nodes[0].run("app", "apply", "--wait", site.define(version, 'update = { observe = "1s" }'))
     assert len(site.nodes[0].documents("list", ".quorate/encrypted-artifact/")) <= 6
 
 
