@@ -331,6 +331,8 @@ class Images(Case):
         self.assertIn(self.await_event("stopped"), orders)
         # These engines start nothing, and only a first version is not rolled back.
         first.run("app", "remove", "shop")
+        # Without the recorded pulls they have no image, so the tag is pulled and pinned again.
+        self.events.write_text("")
         self.apply(first, 'image = "shop:7"')
         late = self.host("d")
         late.join(first)
