@@ -28,7 +28,7 @@ class LastRelease(Case):
         old = self.old("--apps")
         old.join(node)
         node.run("cluster", "add", old.id)
-        definition = self.directory / "shop.toml"
+        definition = self.directory / "newer.toml"
         new_setting = 'files = ["uploads"]\nsync_replies = "writes"'
         definition.write_text(f'name = "shop"\n{self.program()}\n{DATABASE}\n{new_setting}')
         self.apply(node, self.program(), DATABASE)
