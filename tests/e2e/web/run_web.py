@@ -72,7 +72,7 @@ def no_request_fails_in_deploys_and_switchovers(site: Site) -> None:
 
     # Most of those were replaced during their trial. Only versions that have passed it displace older artifacts.
     for version in "abcdef":
-        site.nodes[0].run("app", "apply", "--wait", site.define(version, 'update = { observe = "1s" }'))
+        site.nodes[0].run("app", "apply", "--wait", site.define(version))
     assert len(site.nodes[0].documents("list", ".quorate/encrypted-artifact/")) <= 6
 
 
