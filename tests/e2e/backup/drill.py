@@ -152,6 +152,8 @@ def follow_guide(nodes: dict[str, Node], location: str) -> None:
 def drill(binary: Path, rclone: str | None, root: Path, cleanup: ExitStack) -> None:
     for variable in [name for name in os.environ if name.startswith(("AWS_", "QUORATE_"))]:
         del os.environ[variable]
+    # The shop notes its commits in the drill's own directory.
+    os.environ["QUORATE_NO_APP_USERS"] = "true"
     os.environ["QUORATE_BACKUP_PASSPHRASE"] = "correct horse"
     locations = [f"{root}/backups/"]
     if rclone:
