@@ -154,8 +154,8 @@ enum HelperError {
     #[error("{0} was unmounted while the program used it")]
     Unmounted(PathBuf),
     #[error(
-        "{1} has files that the new volume `{0}` would hide. Stop the application, and copy them in \
-         with `quorate app volume import`, or move them away"
+        "{1} has files that the new volume `{0}` would hide. Move them away, or stop the application, \
+         apply the definition, and copy them in with `quorate app volume import`"
     )]
     WouldHide(String, PathBuf),
     #[error("{0} is a symbolic link: set `path` to the directory itself")]
