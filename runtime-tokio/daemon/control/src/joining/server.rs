@@ -170,7 +170,9 @@ impl Admission {
         let is_superseded = policy.is_none() && grant.removals != node.removals().await?;
         match (request, state) {
             (_, Some(State::Removed | State::Forked)) => Ok(Response::Refused(Refusal::Removed)),
-            (Request::Enroll { .. }, Some(State::Active)) => self.enroll(peer, role).await,
+            (Request::Enroll { .. }, Some(State::Active)) => {
+                self.enroll(peer, role, is_superseded).await
+            }
             (Request::Enroll { .. }, _) => Ok(Response::Refused(Refusal::OtherMesh)),
             _ if is_superseded && state != Some(State::Active) => {
                 Ok(Response::Refused(Refusal::Superseded))
@@ -186,9 +188,17 @@ impl Admission {
         let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
         let status = node.cluster().status().await.map_err(failed)?;
         if status.cluster.is_none() || node.cluster().is_external() {
-            // No member is known to have every removal, and some may be gone for good.
-            node.sync(None, SYNC_TIMEOUT).await?;
-            return Ok(());
+            // No member is known to have every removal, so it asks most of them.
+            let synced = node.sync(None, SYNC_TIMEOUT).await?;
+            let reached = 1 + synced.iter().filter(|it| it.in_sync).count();
+            let members = node.status().await?.members;
+            let active = members.iter().filter(|it| it.state == State::Active).count();
+            return (2 * reached > active).then_some(()).ok_or_else(|| {
+                Failure::unreachable(
+                    "it cannot reach most members, so it may have missed a removal: start them, remove \
+                     them, or use `quorate invite`",
+                )
+            });
         }
 
         let is_current = match status.leader {
@@ -231,7 +241,12 @@ impl Admission {
         ticket().await
     }
 
-    async fn enroll(&self, peer: NodeId, role: JoinRole) -> Result<Response<String>, Failure> {
+    async fn enroll(
+        &self,
+        peer: NodeId,
+        role: JoinRole,
+        is_superseded: bool,
+    ) -> Result<Response<String>, Failure> {
         let seat = match role {
             _ if self.handles.node.cluster().is_external() => return Ok(Response::Enrolled),
             JoinRole::Voter => MemberRole::Voter,
@@ -244,6 +259,12 @@ impl Admission {
         if status.cluster.is_none() {
             return Ok(Response::NoCluster);
         }
+
+        // Whoever admitted it to the mesh may have missed the removal. The cluster has the secrets.
+        if is_superseded && status.members.iter().all(|member| member.node != peer) {
+            return Ok(Response::Refused(Refusal::Superseded));
+        }
+
         // An operator may have given it a vote meanwhile.
         if !status
             .members
