@@ -166,10 +166,10 @@ impl Secrets {
     }
 
     async fn removed(&self, known: &Known) -> Vec<NodeId> {
-        // An external registry has no members.
+        // An external registry has no members. Only a node that stays a reader drops others, so one remains.
         let members = self.cluster.status().await.map_or_default(|it| it.members);
-        let has_left = |node| !members.is_empty() && members.iter().all(|it| it.node != node);
-        let has_left = |node| !self.cluster.is_external() && has_left(node);
+        let knows_members = !self.cluster.is_external() && !members.is_empty();
+        let has_left = |node| knows_members && members.iter().all(|it| it.node != node);
 
         let mut removed = Vec::new();
         for node in known.nodes() {
