@@ -25,6 +25,7 @@
 //! [`Joiner`] is a plain value. The host carries requests and responses, authenticates them with a
 //! [`Credential`], performs each [`Action`], and stores the [`Stage`].
 
+pub mod admission;
 mod credential;
 mod removals;
 

@@ -5,13 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::bootstrap::admission::{Applicant, Decision, Freshness, Stale};
 use quorate_core::bootstrap::{Proof, Refusal, Removals, Request, Response};
 use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Stream;
-use quorate_runtime_tokio::node::cluster::MemberRole;
+use quorate_runtime_tokio::node::cluster::{ClusterError, MemberRole};
 use quorate_runtime_tokio::task;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
@@ -162,59 +163,51 @@ impl Admission {
         };
 
         // With etcd's flags, each new node needs `member add` instead.
-        let is_enrolling = matches!(request, Request::Enroll { .. });
-        if policy.is_none() && !is_enrolling && node.standing(peer).await?.is_none() {
-            self.learn_of_removals().await?;
+        if policy.is_none() && Applicant::is_stranger(request, node.standing(peer).await?) {
+            self.catch_up().await?;
         }
-        let state = node.standing(peer).await?;
-        let is_superseded = policy.is_none() && grant.removals != node.removals().await?;
-        match (request, state) {
-            (_, Some(State::Removed | State::Forked)) => Ok(Response::Refused(Refusal::Removed)),
-            (Request::Enroll { .. }, Some(State::Active)) => {
-                self.enroll(peer, role, is_superseded).await
-            }
-            (Request::Enroll { .. }, _) => Ok(Response::Refused(Refusal::OtherMesh)),
-            _ if is_superseded && state != Some(State::Active) => {
-                Ok(Response::Refused(Refusal::Superseded))
-            }
-            _ => self.admit(peer, signed).await,
+
+        let applicant = Applicant {
+            request,
+            state: node.standing(peer).await?,
+            is_superseded: policy.is_none() && grant.removals != node.removals().await?,
+            needs_seat: self.needs_seat(peer, role).await?,
+        };
+        match applicant.decide() {
+            Decision::Admit => self.admit(peer, signed).await,
+            Decision::Enroll => self.enroll(peer, role).await,
+            Decision::Refuse(refusal) => Ok(Response::Refused(refusal)),
         }
     }
 
-    /// Catches up with the cluster's leader. A member that is cut off, or was switched off, may have missed a
-    /// removal, and would admit the removed machine for good.
-    async fn learn_of_removals(&self) -> Result<(), Failure> {
+    /// Syncs with the members that know of every removal.
+    async fn catch_up(&self) -> Result<(), Failure> {
         let node = &self.handles.node;
-        let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
-        let status = node.cluster().status().await.map_err(failed)?;
-        if status.cluster.is_none() || node.cluster().is_external() {
-            // No member is known to have every removal, so it asks most of them.
-            let synced = node.sync(None, SYNC_TIMEOUT).await?;
-            let reached = 1 + synced.iter().filter(|it| it.in_sync).count();
-            let members = node.status().await?.members;
-            let active = members.iter().filter(|it| it.state == State::Active).count();
-            return (2 * reached > active).then_some(()).ok_or_else(|| {
-                Failure::unreachable(
-                    "it cannot reach most members, so it may have missed a removal: start them, remove \
-                     them, or use `quorate invite`",
-                )
-            });
-        }
+        let stale = |why: Stale| Failure::unreachable(why.to_string());
+        let status = node.cluster().status().await.map_err(cluster_failure)?;
+        let has_cluster = status.cluster.is_some() && !node.cluster().is_external();
+        let freshness =
+            Freshness::required(node.id(), has_cluster, status.leader).map_err(stale)?;
 
-        let is_current = match status.leader {
-            Some(leader) if leader == node.id() => true,
-            Some(leader) => {
-                node.sync(Some(leader), SYNC_TIMEOUT).await?.iter().any(|it| it.in_sync)
-            }
-            None => false,
+        let synced = match freshness {
+            Freshness::Current => return Ok(()),
+            Freshness::Leader(leader) => node.sync(Some(leader), SYNC_TIMEOUT).await?,
+            Freshness::Majority => node.sync(None, SYNC_TIMEOUT).await?,
         };
-        if is_current {
-            return Ok(());
+        let in_sync: Vec<NodeId> =
+            synced.iter().filter(|it| it.in_sync).map(|it| it.peer).collect();
+        let members = node.status().await?.members;
+        let active = members.iter().filter(|it| it.state == State::Active).count();
+        freshness.check(&in_sync, active).map_err(stale)
+    }
+
+    async fn needs_seat(&self, peer: NodeId, role: JoinRole) -> Result<bool, Failure> {
+        let cluster = self.handles.node.cluster();
+        if role == JoinRole::None || cluster.is_external() {
+            return Ok(false);
         }
-        Err(Failure::unreachable(
-            "it cannot reach its cluster's leader, so it may have missed a removal. If a majority is lost for \
-             good, run `quorate cluster recover` on it",
-        ))
+        let status = cluster.status().await.map_err(cluster_failure)?;
+        Ok(status.cluster.is_some() && status.members.iter().all(|member| member.node != peer))
     }
 
     async fn admit(
@@ -241,12 +234,7 @@ impl Admission {
         ticket().await
     }
 
-    async fn enroll(
-        &self,
-        peer: NodeId,
-        role: JoinRole,
-        is_superseded: bool,
-    ) -> Result<Response<String>, Failure> {
+    async fn enroll(&self, peer: NodeId, role: JoinRole) -> Result<Response<String>, Failure> {
         let seat = match role {
             _ if self.handles.node.cluster().is_external() => return Ok(Response::Enrolled),
             JoinRole::Voter => MemberRole::Voter,
@@ -254,15 +242,9 @@ impl Admission {
             JoinRole::None => return Ok(Response::Enrolled),
         };
         let cluster = self.handles.node.cluster();
-        let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
-        let status = cluster.status().await.map_err(failed)?;
+        let status = cluster.status().await.map_err(cluster_failure)?;
         if status.cluster.is_none() {
             return Ok(Response::NoCluster);
-        }
-
-        // Whoever admitted it to the mesh may have missed the removal. The cluster has the secrets.
-        if is_superseded && status.members.iter().all(|member| member.node != peer) {
-            return Ok(Response::Refused(Refusal::Superseded));
         }
 
         // An operator may have given it a vote meanwhile.
@@ -271,10 +253,14 @@ impl Admission {
             .iter()
             .any(|member| member.node == peer && member.seat != MemberRole::Learner)
         {
-            cluster.add(peer, seat).await.map_err(failed)?;
+            cluster.add(peer, seat).await.map_err(cluster_failure)?;
         }
         Ok(Response::Enrolled)
     }
+}
+
+fn cluster_failure(error: ClusterError) -> Failure {
+    Failure::unreachable(format!("its cluster: {error}"))
 }
 
 /// The changes that name the new member `id`. A name that is in use gets the node's short id
