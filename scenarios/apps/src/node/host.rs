@@ -13,6 +13,7 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{
     Cx, Effects, Events, Input, Lift, Machine, NodeId, Time, WallTime, earliest,
 };
+use quorate_core::registry::Level;
 use quorate_core::supervisor::zones::promotion::Options;
 use quorate_core::supervisor::{Command, Config, Event, Output, Promotion, Supervisor};
 use quorate_sim::Rng;
@@ -157,7 +158,7 @@ impl Node {
             cx: Cx { me: NodeId([0; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 },
             rng: Rng::new(0),
             work: VecDeque::new(),
-            cluster: Cluster::new(config).rising_on_request(),
+            cluster: Cluster::new(config),
             stores: stores::server(&sites, node).map(|it| Box::new(it.with_cluster(config))),
             supervisor: None,
             promotion: None,
@@ -334,6 +335,8 @@ impl Node {
         if self.sites.zone_of(self.sites.index(peer))
             == self.sites.zone_of(self.sites.index(self.cx.me))
         {
+            let level = Level::LATEST.number();
+            self.step_cluster(Input::Command(cluster::Command::PeerLevel { peer, level }), fx);
             self.step_cluster(Input::Link { peer, up }, fx);
         }
         for index in 0..self.databases.len() {
