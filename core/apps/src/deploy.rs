@@ -92,6 +92,7 @@ impl Deploy {
             earlier_release_ms: None,
             has_migrated: false,
             is_strict: true,
+            is_unattended: false,
             failure: None,
             rollback_failure: None,
         }

@@ -130,6 +130,27 @@ fn write(at: &Moment<'_>, app: Option<(App, Option<Update>)>, deploy: Option<Dep
     Next::Write(Box::new(change))
 }
 
+/// Decides what becomes of a version whose application is stopped before its deploy has ended.
+fn on_stop(at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
+    if deploy.kind != Kind::Deploy {
+        return Next::Wait(None);
+    }
+    if !deploy.is_unattended {
+        return give_up(
+            at,
+            app,
+            Some(deploy),
+            Cause::new("an operator has stopped the application"),
+        );
+    }
+
+    // Nobody would learn of a rollback, and the next start would run a version that the operator has replaced.
+    // So it counts as applied to a stopped application.
+    let update = at.view.update(at.name).cloned();
+    let update = update.map(|it| Update { phase: update::Phase::Complete, ..it });
+    write(at, Some((app.clone(), update)), Some(Deploy { kind: Kind::Apply, ..deploy.clone() }))
+}
+
 fn end(at: &Moment<'_>, deploy: &Deploy, phase: Phase) -> Deploy {
     deploy.clone().ended(phase, at.view, at.wall_ms)
 }
@@ -280,13 +301,7 @@ impl Deployer {
     fn complete(&mut self, at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
         if !app.runs() {
             self.watch = None;
-            let cause = Cause::new("an operator has stopped the application");
-            let is_guarded = deploy.kind == Kind::Deploy;
-            return if is_guarded {
-                give_up(at, app, Some(deploy), cause)
-            } else {
-                Next::Wait(None)
-            };
+            return on_stop(at, app, deploy);
         }
 
         let mut update = at.view.update(at.name).cloned();

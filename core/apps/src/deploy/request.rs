@@ -237,7 +237,8 @@ impl Request {
             bug!(queued_deploy_outlives_an_apply => let is_replaced = |it: &Deploy| it.phase != Phase::Fetching);
             let number = self.close_earlier(view, &mut change, is_replaced);
             let deploy = Deploy::new(number, kind, app.definition.clone(), self.now_ms);
-            let deploy = Deploy { origin: self.origin, ..deploy.started(view, self.now_ms) };
+            let (origin, is_unattended) = (self.origin, kind == Kind::Deploy);
+            let deploy = Deploy { origin, is_unattended, ..deploy.started(view, self.now_ms) };
 
             // A deploy that keeps the build moves instances, which the placer observes.
             let keeps_running = kind != Kind::Deploy

@@ -213,6 +213,31 @@ fn an_apply_replaces_the_deploys_that_wait() {
 }
 
 #[test]
+fn a_stop_keeps_an_applied_version_and_cancels_a_deployed_one() {
+    for (is_applied, expected) in [(true, "two"), (false, "one")] {
+        let mut world = World::default();
+        world.deploy("one");
+        if is_applied {
+            world.apply(&version("two")).unwrap();
+        } else {
+            world.enqueue(&version("two")).unwrap();
+            while world.app().definition != version("two") {
+                assert!(world.step());
+            }
+        }
+
+        for stopped in [true, false] {
+            let app = App { stopped, ..world.app().clone() };
+            let update = world.view.update(&name()).cloned();
+            world.write(&Change { app: Some((app, update)), ..Change::new(&name()) });
+            world.settle();
+        }
+        assert_eq!(world.app().definition, version(expected));
+        assert_eq!(world.phases()[1], if is_applied { Phase::Ready } else { Phase::Failed });
+    }
+}
+
+#[test]
 fn an_apply_neither_stops_a_first_version_nor_starts_a_stopped_application() {
     let mut world = World::default();
     for program in ["bad", "bad-fix"] {

@@ -52,6 +52,9 @@ pub struct Deploy {
     /// Whether data that cannot be replicated is refused. In a record of 0.3.0 it is not.
     #[serde(default)]
     pub(crate) is_strict: bool,
+    /// Whether `app apply` has begun its trial, so that nobody waits for the outcome.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(crate) is_unattended: bool,
     /// Why it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Cause>,
