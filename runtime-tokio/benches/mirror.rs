@@ -224,8 +224,5 @@ fn store_count(data: &Path) -> usize {
 }
 
 fn resident_kb() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").expect("Linux");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    number.expect("/proc/self/status should contain VmRSS")
+    quorate_platform::limits::resident_bytes().expect("Linux") / 1024
 }

@@ -216,10 +216,5 @@ async fn start(dir: &Path, n: u8, leads: Arc<Mutex<Option<NodeId>>>) -> Running<
 
 /// Returns the CPU time that this process has used, in microseconds.
 fn cpu_us() -> f64 {
-    let tasks = std::fs::read_dir("/proc/self/task").expect("Linux");
-    let ns = tasks.flatten().filter_map(|task| {
-        let text = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse::<f64>().ok()
-    });
-    ns.sum::<f64>() / 1e3
+    quorate_platform::limits::processor_time().expect("a clock").as_secs_f64() * 1e6
 }

@@ -96,8 +96,5 @@ async fn run(dir: &Path, ahead: bool, clients: usize, side: &mut Side) {
 
 /// Returns the CPU time that this process has used, in seconds.
 fn cpu_seconds() -> f64 {
-    let text = std::fs::read_to_string("/proc/self/stat").expect("Linux");
-    let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split(' ').collect();
-    // User and system time, in hundredths of a second.
-    fields[12..14].iter().filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
+    quorate_platform::limits::processor_time().expect("a clock").as_secs_f64()
 }

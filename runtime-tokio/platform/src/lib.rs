@@ -18,6 +18,9 @@ pub mod clock;
 pub mod fs;
 #[cfg(unix)]
 pub mod limits;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod mounts;
 #[cfg(all(test, target_os = "linux"))]
 #[path = "../../../tests/harness/not_run.rs"]
 mod not_run;
@@ -25,6 +28,9 @@ mod not_run;
 pub mod own_files;
 #[doc(hidden)]
 pub mod pem;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod proc;
 #[cfg(unix)]
 pub mod process;
 #[cfg(unix)]

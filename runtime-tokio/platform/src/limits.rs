@@ -12,6 +12,7 @@ use nix::time::{ClockId, clock_gettime};
 use nix::unistd::close;
 
 use crate::is_portable;
+use crate::proc::{self, ProcessCGroup};
 
 /// `OPEN_MAX` on macOS, which may reject a higher soft limit even if the hard limit is infinite.
 const PORTABLE_MAX_OPEN_FILES: rlim_t = 10_240;
@@ -36,19 +37,18 @@ pub fn memory_bytes() -> Option<u64> {
         return physical_bytes();
     }
     let total = read_bytes("/proc/meminfo", "MemTotal:")?;
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let groups = proc::cgroups(proc::OWN);
     let data = getrlimit(Resource::RLIMIT_DATA).ok().map(|(soft, _)| soft);
     let limits = [cgroup_limit(Path::new("/sys/fs/cgroup"), &groups), data];
     Some(limits.into_iter().flatten().fold(total, u64::min))
 }
 
-/// Returns the lowest memory limit of the cgroups in `groups`, a `/proc/PID/cgroup` file.
-fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
-    let lowest = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (hierarchy, file) = match controllers {
-            "" => (mount.to_owned(), "memory.max"),
-            _ if controllers.split(',').any(|it| it == "memory") => {
+/// Returns the lowest memory limit of a process's cgroups.
+fn cgroup_limit(mount: &Path, groups: &[ProcessCGroup]) -> Option<u64> {
+    let lowest = |group: &ProcessCGroup| {
+        let (hierarchy, file) = match &group.controllers[..] {
+            [] => (mount.to_owned(), "memory.max"),
+            all if all.iter().any(|it| it == "memory") => {
                 (mount.join("memory"), "memory.limit_in_bytes")
             }
             _ => return None,
@@ -58,9 +58,9 @@ fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
             let text = fs::read_to_string(hierarchy.join(group).join(file)).ok()?;
             text.trim().parse::<u64>().ok()
         };
-        Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).min()
+        Path::new(group.pathname.trim_start_matches('/')).ancestors().filter_map(limit).min()
     };
-    groups.lines().filter_map(lowest).min()
+    groups.iter().filter_map(lowest).min()
 }
 
 /// Returns the resident memory of this process, in bytes. The portable variant does not know it.
@@ -99,6 +99,7 @@ fn list_open_files() -> io::Result<fs::ReadDir> {
     fs::read_dir(if is_portable() { "/dev/fd" } else { "/proc/self/fd" })
 }
 
+/// Needs only the one line. `procfs-core` requires many others, which an emulated `/proc` may lack.
 fn read_bytes(file: &str, label: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let value = text.lines().find_map(|line| line.strip_prefix(label))?;
@@ -117,6 +118,8 @@ fn physical_bytes() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use procfs_core::{FromRead, ProcessCGroups};
+
     use super::*;
 
     #[test]
@@ -131,8 +134,12 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, limit).unwrap();
         }
-        assert_eq!(cgroup_limit(mount.path(), "0::/a.slice/b.service\n"), Some(500));
-        assert_eq!(cgroup_limit(mount.path(), "5:cpu:/\n4:memory:/docker/1f\n"), Some(300));
-        assert_eq!(cgroup_limit(mount.path(), "0::/other\n"), None);
+
+        let limit = |groups: &str| {
+            cgroup_limit(mount.path(), &ProcessCGroups::from_read(groups.as_bytes()).unwrap().0)
+        };
+        assert_eq!(limit("0::/a.slice/b.service\n"), Some(500));
+        assert_eq!(limit("5:cpu:/\n4:memory:/docker/1f\n"), Some(300));
+        assert_eq!(limit("0::/other\n"), None);
     }
 }

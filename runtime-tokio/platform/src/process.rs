@@ -12,8 +12,8 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use crate::is_portable;
 use crate::tool::ps;
+use crate::{is_portable, proc};
 
 /// The running binary on Linux, even after its file has been replaced.
 pub const PROC_SELF_EXE: &str = "/proc/self/exe";
@@ -182,24 +182,26 @@ pub fn is_group_running(group: Pid) -> bool {
 /// Returns whether a process exists and is not a zombie. May block to run `ps`.
 #[must_use]
 pub fn is_running(process: i32) -> bool {
-    status(process, 0, "stat=").is_some_and(|state| !state.starts_with('Z'))
+    if is_portable() {
+        return column(process, "stat=").is_some_and(|state| !state.starts_with('Z'));
+    }
+    proc::stat(process).is_some_and(|stat| stat.state != 'Z')
 }
 
 /// Returns the parent of a process. May block to run `ps`.
 #[must_use]
 pub fn parent(process: i32) -> Option<i32> {
-    status(process, 1, "ppid=")?.parse().ok().filter(|parent| *parent > 0)
+    let parent = if is_portable() {
+        column(process, "ppid=")?.parse().ok()?
+    } else {
+        proc::stat(process)?.ppid
+    };
+    (parent > 0).then_some(parent)
 }
 
-/// Returns the field that is `index` places after the name in `/proc/PID/stat`, or a `column` of
-/// `ps`.
-fn status(process: i32, index: usize, column: &str) -> Option<String> {
-    if is_portable() {
-        return Some(ps(&["-o", column, "-p", &process.to_string()])?.trim().to_owned());
-    }
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name may contain any character, including a parenthesis.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(index).map(str::to_owned)
+/// Returns a process's value in a column of `ps`.
+fn column(process: i32, name: &str) -> Option<String> {
+    Some(ps(&["-o", name, "-p", &process.to_string()])?.trim().to_owned())
 }
 
 /// Returns the running processes whose environment has `variable`, which is `NAME=VALUE` without
@@ -219,8 +221,7 @@ pub fn with_variable(variable: &str) -> Vec<i32> {
         let all = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
         all.split(|byte| *byte == 0).any(|one| one == variable.as_bytes())
     };
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(has_it).collect()
+    proc::processes().filter(has_it).collect()
 }
 
 /// Returns whether this process ignores `signal`, as it does SIGHUP under `nohup`. The signal's
@@ -232,10 +233,7 @@ pub fn ignores(signal: Signal) -> bool {
         let signal = if signal == Signal::SIGQUIT { Signal::SIGINT } else { signal };
         return child_survives(signal).unwrap_or(false);
     }
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.unwrap_or(0) >> (signal as i32 - 1) & 1 == 1
+    proc::status(proc::OWN).is_some_and(|status| status.sigign >> (signal as i32 - 1) & 1 == 1)
 }
 
 /// Tries a signal on a child, which inherits ignored signals. `sigaction` would need `unsafe`.

@@ -1,19 +1,24 @@
 //! Names the node's sandbox in a program's failure. A program inherits it, and cannot know what has blocked
 //! it: Node.js, for example, only dies with SIGTRAP.
 
-use std::fs;
 use std::sync::LazyLock;
 
 use quorate_core::apps::lifecycle::agent::Command;
+use quorate_platform::proc;
 
 /// The systemd unit of this node, if that has a sandbox.
 static UNIT: LazyLock<Option<String>> = LazyLock::new(|| {
-    // systemd sets this for each restriction that it enforces with seccomp.
-    let is_restricted = fs::read_to_string("/proc/self/status").ok()?.contains("NoNewPrivs:\t1");
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let unit = groups.split(['/', '\n']).rfind(|it| it.ends_with(".service"))?;
     // A simulation must not depend on the machine that runs it.
-    (is_restricted && unit.starts_with("quorate") && !cfg!(madsim)).then(|| unit.to_owned())
+    if cfg!(madsim) {
+        return None;
+    }
+
+    // systemd sets this for each restriction that it enforces with seccomp.
+    let is_restricted = proc::status(proc::OWN)?.nonewprivs == Some(1);
+    let groups = proc::cgroups(proc::OWN);
+    let mut names = groups.iter().flat_map(|group| group.pathname.split('/'));
+    let unit = names.rfind(|it| it.ends_with(".service"))?;
+    (is_restricted && unit.starts_with("quorate")).then(|| unit.to_owned())
 });
 
 pub fn explain(mut command: Command) -> Command {

@@ -1,21 +1,22 @@
 //! The mounts inside the replicated directories, which inotify does not report.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use quorate_platform::mounts::{self, Mount, TABLE};
 
-const TABLE: &str = "/proc/self/mountinfo";
+/// A mount's ID, parent, device and root. They stay the same when a directory above it is renamed.
+type Identity = (u64, u64, String, PathBuf);
 
 #[derive(Debug)]
 pub(crate) struct Mounts {
     table: File,
     roots: Vec<PathBuf>,
-    /// Each mount's ID, device and source.
-    known: BTreeSet<String>,
+    known: BTreeSet<Identity>,
 }
 
 impl Mounts {
@@ -24,19 +25,11 @@ impl Mounts {
         Ok(Mounts { known: mounts.read()?, ..mounts })
     }
 
-    fn read(&self) -> io::Result<BTreeSet<String>> {
-        let inside = |line: &str| {
-            let fields: Vec<_> = line.split(' ').collect();
-            let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-            let point = escapes
-                .iter()
-                .fold((*fields.get(4)?).to_owned(), |it, (from, to)| it.replace(from, to));
-            self.roots
-                .iter()
-                .any(|root| Path::new(&point).starts_with(root))
-                .then(|| fields[..4].join(" "))
-        };
-        Ok(String::from_utf8_lossy(&fs::read(TABLE)?).lines().filter_map(inside).collect())
+    fn read(&self) -> io::Result<BTreeSet<Identity>> {
+        let is_inside =
+            |mount: &Mount| self.roots.iter().any(|root| mount.target.starts_with(root));
+        let inside = mounts::read()?.into_iter().filter(is_inside);
+        Ok(inside.map(|it| (it.id, it.parent, it.device, it.root)).collect())
     }
 
     /// Returns whether something was mounted since the last call. An unmount is an error, because

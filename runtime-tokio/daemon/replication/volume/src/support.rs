@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access, geteuid};
+use quorate_platform::proc;
 
 /// The oldest kernel whose `syncfs` reports errors.
 const MIN_KERNEL: (u32, u32) = (5, 8);
@@ -51,18 +52,13 @@ pub(crate) fn kernel_version() -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-fn capabilities() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
-    u64::from_str_radix(effective.trim(), 16).ok()
-}
-
 /// Checks that this process can mount a volume.
 pub fn check_support() -> Result<(), Unsupported> {
     if kernel_version().is_none_or(|version| version < MIN_KERNEL) {
         return Err(Unsupported::Kernel);
     }
-    if !geteuid().is_root() || capabilities().is_none_or(|all| all & 1 << CAP_SYS_ADMIN == 0) {
+    let capabilities = proc::status(proc::OWN).map_or(0, |status| status.capeff);
+    if !geteuid().is_root() || capabilities & 1 << CAP_SYS_ADMIN == 0 {
         return Err(Unsupported::Privileges);
     }
     for device in ["/dev/fuse", "/dev/loop-control"] {

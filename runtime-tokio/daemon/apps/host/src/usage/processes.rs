@@ -5,19 +5,20 @@ use std::fs;
 use std::path::Path;
 
 use nix::unistd::{Pid, SysconfVar, sysconf};
+use quorate_platform::proc;
 use quorate_platform::process::descendants;
 use quorate_programs::backend::meter::Totals;
 
 /// Measures a plain program by its `main` process.
 pub(super) fn of_program(main: i32) -> Option<Totals> {
     // Its processes all descend from its watchdog, which adopts the orphans.
-    let watchdog = counters(main)?.parent;
-    sum(counters(watchdog)?.exited_ticks, &descendants(Pid::from_raw(watchdog)))
+    let watchdog = proc::stat(main)?.ppid;
+    sum(proc::exited_ticks(&proc::stat(watchdog)?), &descendants(Pid::from_raw(watchdog)))
 }
 
 /// Measures a container by its `first` process.
 pub(super) fn of_container(first: i32) -> Option<Totals> {
-    counters(first)?;
+    proc::stat(first)?;
     sum(0, &[vec![Pid::from_raw(first)], descendants(Pid::from_raw(first))].concat())
 }
 
@@ -45,43 +46,12 @@ fn sum(mut ticks: u64, all: &[Pid]) -> Option<Totals> {
     let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
     let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
     let mut memory_bytes = 0;
-    for process in all.iter().map(|it| it.as_raw()) {
-        let Counters { own_ticks, exited_ticks, pages, .. } = counters(process).unwrap_or_default();
-        ticks += own_ticks + exited_ticks;
+    for process in all {
+        let Some(stat) = proc::stat(process) else { continue };
+        ticks += stat.utime + stat.stime + proc::exited_ticks(&stat);
         // That figure costs a walk of the page tables, so a single process does without it.
-        let shared = (all.len() > 1).then(|| share(process));
-        memory_bytes += shared.flatten().unwrap_or(pages * page_bytes);
+        let shared = (all.len() > 1).then(|| proc::proportional_bytes(process));
+        memory_bytes += shared.flatten().unwrap_or(stat.rss * page_bytes);
     }
     Some(Totals { cpu_ms: ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, memory_bytes })
-}
-
-/// Returns a process's resident memory, with each page divided among the processes that share it.
-fn share(process: i32) -> Option<u64> {
-    let totals = fs::read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
-    let line = totals.lines().find_map(|line| line.strip_prefix("Pss:"))?;
-    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
-}
-
-#[derive(Default)]
-struct Counters {
-    parent: i32,
-    own_ticks: u64,
-    /// The clock ticks of the children that it has waited for.
-    exited_ticks: u64,
-    pages: u64,
-}
-
-fn counters(process: i32) -> Option<Counters> {
-    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The name before the fields may contain anything.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    // The numbers are those of proc_pid_stat(5).
-    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    Some(Counters {
-        parent: field(4)?.try_into().ok()?,
-        own_ticks: field(14)? + field(15)?,
-        exited_ticks: field(16)? + field(17)?,
-        pages: field(24)?,
-    })
 }

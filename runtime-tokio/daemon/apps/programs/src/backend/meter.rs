@@ -1,10 +1,10 @@
 //! Asks systemd or the container engine where a program's processes are, and what they use.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use hyper::Method;
 use quorate_core::apps::definition::Definition;
+use quorate_platform::proc;
 use serde_json::Value as Json;
 
 use super::container::Container;
@@ -36,8 +36,8 @@ pub async fn unit_group(name: &str, definition: &Definition) -> Result<Option<Pa
 pub async fn container_process(definition: &Definition) -> Result<Option<i32>, ContainerError> {
     let process = ask(definition, "/json").await?["State"]["Pid"].as_i64();
     let is_first = |process: &i32| {
-        let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-        status.lines().any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))
+        let ids = proc::status(process).and_then(|status| status.nspid);
+        ids.is_some_and(|ids| ids.last() == Some(&1))
     };
     Ok(process.and_then(|it| i32::try_from(it).ok()).filter(is_first))
 }

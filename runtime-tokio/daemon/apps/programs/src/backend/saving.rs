@@ -2,13 +2,13 @@
 //! [saving](quorate_core::apps::activation::stop::saving).
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use nix::unistd::Pid;
 use quorate_core::apps::activation::stop::saving::{Activity, Counters, Observer, SAMPLE_MS};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::program::backend::Backend;
+use quorate_platform::proc;
 use quorate_platform::process::descendants;
 use tokio::time::sleep;
 
@@ -24,29 +24,16 @@ const TICK_MS: u64 = 10;
 pub(crate) fn measure(processes: &[Pid]) -> Counters {
     let mut all = Counters::default();
     for process in processes {
-        let io = fs::read_to_string(format!("/proc/{process}/io")).unwrap_or_default();
-        let counter = |name: &str| {
-            io.lines().find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok()).unwrap_or(0)
-        };
-        all.disk_bytes += counter("write_bytes: ");
-        all.output_bytes += counter("wchar: ");
-
-        // Fields 14 to 17 of proc_pid_stat(5) are its own ticks, and those of its former children.
-        let stat = stat_fields(format!("/proc/{process}").as_ref());
-        let ticks = stat.split(' ').skip(11).take(4).filter_map(|it| it.parse::<u64>().ok());
-        all.cpu_ms += ticks.sum::<u64>() * TICK_MS;
-
-        let mut threads =
-            fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-        all.is_blocked |= threads.any(|it| stat_fields(&it.path()).starts_with('D'));
+        if let Some(io) = proc::io(process) {
+            all.disk_bytes += io.write_bytes;
+            all.output_bytes += io.wchar;
+        }
+        if let Some(stat) = proc::stat(process) {
+            all.cpu_ms += (stat.utime + stat.stime + proc::exited_ticks(&stat)) * TICK_MS;
+        }
+        all.is_blocked |= proc::threads(process).any(|thread| thread.state == 'D');
     }
     all
-}
-
-/// Returns the fields of a task's `stat` from the third on. The name before them may contain anything.
-fn stat_fields(task: &Path) -> String {
-    let stat = fs::read(task.join("stat")).unwrap_or_default();
-    String::from_utf8_lossy(&stat).rsplit_once(") ").map_or_default(|(_, it)| it.to_owned())
 }
 
 /// Returns a process and its descendants.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate_core::apps::definition::process::Limits;
+use quorate_platform::{mounts, proc};
 use tokio::time::sleep;
 
 use crate::backend::limits::{self, LimitsError};
@@ -31,17 +32,13 @@ fn own() -> Option<PathBuf> {
     if quorate_platform::is_portable() {
         return None;
     }
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let parse_mount = |line: &str| {
-        let (mount, kind) = line.split_once(" - ")?;
-        let mut words = mount.split(' ').skip(3);
-        let (root, at) = (words.next()?, words.next()?);
-        let below = Path::new("/").join(group).strip_prefix(root).ok()?.to_owned();
-        kind.starts_with("cgroup2 ").then(|| Path::new(at).join(below))
-    };
-    mounts.lines().find_map(parse_mount)
+
+    let group = proc::cgroups(proc::OWN).into_iter().find(|group| group.hierarchy == 0)?;
+    let mut hierarchies = mounts::read().ok()?.into_iter().filter(|mount| mount.kind == "cgroup2");
+    hierarchies.find_map(|mount| {
+        let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+        Some(mount.target.join(below))
+    })
 }
 
 /// Creates a cgroup for the application in `folder`, if permitted. Fails if `limits` need one.

@@ -8,11 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_platform::fs::Entry;
+use quorate_platform::mounts::Mount;
 use quorate_volume::BLOCK_BYTES;
 use quorate_volume::ext4::Superblock;
 use rustix::fs::StatVfsMountFlags;
 
-use super::table::{self, Mount};
+use super::table;
 use super::{Directory, HelperError, Owner, Request, Result, Synced, directories, failed, tools};
 use crate::kernel;
 use crate::support::kernel_version;
@@ -186,10 +187,10 @@ fn remove(first: &Mount) -> Result<()> {
 pub(super) fn clean_up(directory: &Path) -> Result<()> {
     let mut own = table::read()?;
     own.retain(|mount| mount.target.starts_with(directory));
-    own.iter().filter(|mount| mount.is_fuse).for_each(|mount| kernel::abort(&mount.target));
-    own.sort_by_key(|mount| mount.is_fuse);
+    own.iter().filter(|mount| mount.is_fuse()).for_each(|mount| kernel::abort(&mount.target));
+    own.sort_by_key(Mount::is_fuse);
     for mount in own {
-        if mount.is_fuse {
+        if mount.is_fuse() {
             // The abort may have unmounted it, and its number may already be another connection's.
             kernel::unmount(&mount.target).map_err(failed("unmount", &mount.target))?;
         } else {

@@ -3,10 +3,9 @@
 //! The list of a process's cgroups names their parent under both versions of cgroups and both of the
 //! engines' drivers. It also covers a container that the engine has not reported yet.
 
-use std::fs;
-
 use nix::sys::signal::{Signal, kill as send};
 use nix::unistd::Pid;
+use quorate_platform::proc;
 
 /// Returns the name of a stack's cgroup. systemd would take a hyphen for a level of the hierarchy.
 fn group(stack: &str) -> String {
@@ -30,27 +29,19 @@ pub(super) fn find(stack: &str) -> Vec<Pid> {
 /// Returns the live processes of the cgroups that have `group` in their path, as a container's has its ID.
 pub(super) fn in_group(group: &str) -> Vec<Pid> {
     let is_member = |process: &i32| {
-        let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
+        let mut paths = proc::cgroups(process).into_iter().map(|it| it.pathname);
         // Podman's monitor must live to record the container's exit.
-        groups.lines().any(|line| line.contains(group) && !line.contains("conmon"))
+        paths.any(|path| path.contains(group) && !path.contains("conmon"))
             && has_live_thread(*process)
     };
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    all.filter(is_member).map(Pid::from_raw).collect()
+    proc::processes().filter(is_member).map(Pid::from_raw).collect()
 }
 
 /// A hung engine does not reap its zombies, and a process whose first thread has exited looks like one.
 fn has_live_thread(process: i32) -> bool {
-    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    let is_live = |stat: Vec<u8>| {
-        let stat = String::from_utf8_lossy(&stat);
-        // A container's first process stays in its exit until the engine has reaped those of `exec`. It
-        // has given up its memory by then.
-        let memory = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(20));
-        memory.is_some_and(|bytes| bytes != "0")
-    };
-    threads.filter_map(|thread| fs::read(thread.path().join("stat")).ok()).any(is_live)
+    // A container's first process stays in its exit until the engine has reaped those of `exec`. It
+    // has given up its memory by then.
+    proc::threads(process).any(|thread| thread.vsize != 0)
 }
 
 /// Kills them, and returns whether there were any.
