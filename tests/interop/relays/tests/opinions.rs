@@ -3,8 +3,8 @@
 mod support;
 
 use nostr::prelude::{
-    Event, EventBuilder, FromBech32, JsonUtil, Keys, Kind, PublicKey, SecretKey, Tag, Timestamp,
-    ToBech32,
+    Event, EventBuilder, FinalizeEvent, FromBech32, Keys, Kind, PublicKey, SecretKey, Tag,
+    Timestamp, ToBech32,
 };
 use quorate_core::quorum::nostr as ours;
 use quorate_core::quorum::signal::Signal;
@@ -39,7 +39,7 @@ fn we_verify_events_of_the_nostr_crate() {
         let event = EventBuilder::new(Kind::Custom(3_333), *text)
             .tag(Tag::parse(["a", text, ""]).unwrap())
             .custom_created_at(Timestamp::from_secs(1_700_000_000))
-            .sign_with_keys(&keys)
+            .finalize(&keys)
             .unwrap();
         let ours = ours::Event::from_json(event.as_json().as_bytes()).unwrap();
         assert_eq!(ours.check(ours::verify), Ok(()), "{text:?}");
@@ -52,7 +52,7 @@ fn a_signal_has_the_tags_that_it_reads() {
     let event = signal(1, &release("v1.2.0", 7), 1_700_000_000);
     let theirs = Event::from_json(event.to_json()).unwrap();
     assert!(theirs.kind.is_addressable());
-    assert_eq!(theirs.tags.identifier(), Some("hyperqube"));
+    assert_eq!(theirs.tags.identifier().as_deref(), Some("hyperqube"));
     let again = ours::Event::from_json(theirs.as_json().as_bytes()).unwrap();
     assert_eq!(Signal::parse(&again).unwrap().proposal, release("1.2.0", 7));
 }
