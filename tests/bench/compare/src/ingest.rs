@@ -6,10 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use p2panda_core::cbor::decode_cbor;
-use p2panda_core::{
-    Body, Hash, Header, Operation, SigningKey, validate_backlink, validate_operation,
-};
+use p2panda_core::{Body, Header, Operation, SigningKey, validate_backlink, validate_operation};
 use quorate_bench::workload::{KEY_BYTES, VALUE_BYTES, WALL, Workload, encoded};
 use quorate_bench::{rate, rounds, thousands, timed};
 use quorate_core::entry::Entry;
@@ -48,7 +45,7 @@ pub fn table() {
         println!("{what:48} {:>10} {:>14.2} {bytes:>6}", thousands(rate), rate / theirs);
     };
     let (header, body) = &operations[ENTRIES / 2];
-    show("p2panda-core 0.7.0: decode and validate", theirs, header.len() + body.len());
+    show("p2panda-core 0.7.1: decode and validate", theirs, header.len() + body.len());
     show(
         "Quorate: decode, verify and merge, unlinked",
         rate(ENTRIES, unlinked_time),
@@ -89,20 +86,10 @@ fn operations() -> Vec<Encoded> {
     let one = |seq_num: usize| {
         let mut payload = vec![0x5a; KEY_BYTES + VALUE_BYTES];
         payload[..8].copy_from_slice(&seq_num.to_le_bytes());
-        let body = Body::new(&payload);
-        let mut header = Header {
-            version: 1,
-            verifying_key: key.verifying_key(),
-            signature: None,
-            payload_size: body.size(),
-            payload_hash: Some(body.hash()),
-            seq_num: seq_num as _,
-            backlink,
-            extensions: (),
-        };
-        header.sign(&key);
+        let builder = Header::builder().body(&payload).seq_num(seq_num as _).backlink(backlink);
+        let header = builder.build(&key, ());
         backlink = Some(header.hash());
-        (header.to_bytes(), payload)
+        (header.encode(), payload)
     };
     (0..ENTRIES).map(one).collect()
 }
@@ -110,9 +97,8 @@ fn operations() -> Vec<Encoded> {
 fn validate(operations: &[Encoded]) {
     let mut past: Option<Header<()>> = None;
     for (header, body) in operations {
-        let header: Header<()> = decode_cbor(&header[..]).expect("it was encoded");
-        let hash: Hash = header.hash();
-        let operation = Operation { hash, header, body: Some(Body::new(body)) };
+        let header = Header::decode(header).expect("it was encoded");
+        let operation = Operation::from_parts(header, Some(Body::from_bytes(body)));
         validate_operation(&operation).expect("a valid operation");
         if let Some(past) = &past {
             validate_backlink(past, &operation.header).expect("a log");
