@@ -68,24 +68,28 @@
 //!   from a quorum of the new members before it becomes leader.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
 mod adaptive_timeout;
 mod command;
+mod dispatch;
 mod election;
 mod entries;
 mod entry;
 mod follower;
 mod following;
+mod leader_state;
 mod leading;
 mod message;
 mod page;
 mod pipeline;
 mod repairing;
+mod requests;
+mod sending_snapshots;
 mod snapshots;
+mod status;
 mod step_down;
 #[cfg(test)]
 mod tests;
@@ -93,13 +97,13 @@ mod timing;
 mod window;
 
 pub use command::{Command, Event, Outcome, Refusal};
-use election::{PreVote, Preparing, Promise};
+use election::{PreVote, Preparing};
 use entries::Entries;
 pub use entries::{MAX_BYTES_PER_MESSAGE, MAX_ENTRIES_PER_MESSAGE};
 pub use entry::{Ballot, Entry, Members, Payload, Position};
 pub use follower::Stranded;
 use following::IncomingSnapshot;
-use leading::LeaderState;
+use leader_state::LeaderState;
 pub use message::{
     Checkpoint, Extension, LeaderView, Message, Piece, Record, RelativePosition, Snapshot,
 };
@@ -281,174 +285,6 @@ impl Log {
         self.announces_commits = announces;
     }
 
-    /// Returns the entries after index `after` up to `last`, which must be in memory.
-    pub(crate) fn pages(&self, mut after: u64, last: u64) -> Vec<Page> {
-        let mut pages = Vec::new();
-        while after < last {
-            let page = self.entries.run(after, last);
-            assert!(!page.is_empty(), "the entries must be in memory");
-            after += page.len() as u64;
-            pages.push(page);
-        }
-        pages
-    }
-
-    /// Returns this node's ballot if it is the leader at `now`: it has committed an entry of its
-    /// own, and its lease is valid.
-    #[must_use]
-    pub fn leads(&self, now: Time) -> Option<Ballot> {
-        match &self.role {
-            ElectionRole::Leading(leading) if leading.announced && now <= leading.lease_until => {
-                Some(leading.ballot)
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the ballot of the leader whose appends this node accepts.
-    #[must_use]
-    pub fn leader(&self) -> Option<Ballot> {
-        self.leader
-    }
-
-    /// The highest ballot that this node has promised.
-    #[must_use]
-    pub fn promised(&self) -> Ballot {
-        self.promised
-    }
-
-    /// Returns the commit index. Entries up to it never change.
-    #[must_use]
-    pub fn commit(&self) -> u64 {
-        self.commit
-    }
-
-    /// Returns whether the log has been started.
-    #[must_use]
-    pub fn is_started(&self) -> bool {
-        self.started
-    }
-
-    /// Returns the position of the last entry.
-    #[must_use]
-    pub fn last(&self) -> Position {
-        self.entries.last()
-    }
-
-    /// Returns the membership as of the last entry, committed or not.
-    #[must_use]
-    pub fn members(&self) -> &Members {
-        self.entries.members()
-    }
-
-    /// Returns the committed membership, which excludes any change in progress.
-    #[must_use]
-    pub fn settled_members(&self) -> &Members {
-        self.entries.members_at(self.commit().max(self.base().index))
-    }
-
-    /// Returns the index of the latest membership change.
-    #[must_use]
-    pub fn members_since(&self) -> u64 {
-        self.entries.members_since()
-    }
-
-    /// Returns the position of the latest snapshot.
-    #[must_use]
-    pub fn base(&self) -> Position {
-        self.entries.base()
-    }
-
-    /// Returns the index up to which the durable log of `node` is known to match this leader's.
-    #[must_use]
-    pub fn matched(&self, node: &NodeId) -> Option<u64> {
-        match &self.role {
-            ElectionRole::Leading(leading) => leading.matched(node),
-            _ => None,
-        }
-    }
-
-    /// Returns whether flow control would keep a new entry from being sent to a quorum.
-    pub(crate) fn is_congested(&self) -> bool {
-        matches!(&self.role, ElectionRole::Leading(leading) if leading.is_congested())
-    }
-
-    /// Returns the send time of the latest append that the follower `node` has acknowledged to this
-    /// leader.
-    #[must_use]
-    pub fn last_answered(&self, node: &NodeId) -> Option<Time> {
-        match &self.role {
-            ElectionRole::Leading(leading) => leading.follower(node)?.answered,
-            _ => None,
-        }
-    }
-
-    /// Returns the entry at `index`, unless it has been compacted or does not exist.
-    #[must_use]
-    pub fn get(&self, index: u64) -> Option<&Entry> {
-        self.entries.get(index)
-    }
-
-    /// Returns whether this node, as a current or former witness, stores positions without their
-    /// payloads. Such a node neither becomes leader nor serves its entries, regardless of its role
-    /// in the log.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        let blank = |snapshot: &Snapshot| snapshot.at.index > 0 && snapshot.data.is_empty();
-        self.entries.may_be_blank() || self.snapshot.as_ref().is_some_and(blank)
-    }
-
-    /// Returns the number of entries after the latest snapshot.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    /// Returns whether there are no entries after the latest snapshot.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Asserts that no state remains from completed operations. Call this only when nothing is
-    /// pending.
-    pub fn check_at_rest(&self) {
-        let Log {
-            role,
-            transfer,
-            incoming,
-            gap,
-            repair,
-            // The node's configuration and long-lived state.
-            timing: _,
-            base_timing: _,
-            delays: _,
-            reserved_us: _,
-            priority: _,
-            jitter_us: _,
-            seen: _,
-            entries: _,
-            snapshot: _,
-            promised: _,
-            commit: _,
-            emitted: _,
-            leader: _,
-            bound: _,
-            campaign_at: _,
-            watch: _,
-            forgotten: _,
-            announces_commits: _,
-            started: _,
-        } = self;
-        assert!(transfer.is_none() && !gap, "a leadership transfer or a journal gap remains");
-        assert!(repair.is_none(), "the log is still being repaired");
-        assert!(incoming.is_none(), "an unneeded snapshot is still being received");
-        // Pending reads are also tracked by the parent, which checks for them.
-        let hands_over =
-            matches!(role, ElectionRole::Leading(leading) if leading.handing_over.is_some());
-        assert!(!hands_over, "a leadership transfer is still pending");
-    }
-
     fn start(&mut self, step: &mut LogStep<'_>) {
         assert!(!self.gap, "the journal is missing records that no snapshot covers");
         self.started = true;
@@ -534,91 +370,6 @@ impl Log {
     fn not_leader(&self, me: NodeId) -> Refusal {
         let leader = self.leader.map(|ballot| ballot.node);
         Refusal::NotLeader { leader: leader.filter(|node| *node != me) }
-    }
-
-    fn on_command(&mut self, step: &mut LogStep<'_>, command: Command) {
-        match command {
-            Command::Propose { ticket, data } => {
-                self.propose(step, ticket, data.into_iter().map(Payload::Data).collect());
-            }
-            Command::Raise { ticket, level } => {
-                self.propose(step, ticket, [Payload::Level(level)].into());
-            }
-            Command::Read { ticket, by_lease } => self.read(step, ticket, by_lease),
-            Command::Change { ticket, members } => self.change(step, ticket, members),
-            Command::HandOver { to } => self.hand_over(step, to),
-            Command::Transfer { ticket, to } => self.transfer(step, ticket, to),
-            Command::Retire => self.retire(step),
-            Command::Alive => self.on_alive(step.cx.now),
-            Command::Compact { index, data } => self.compact(step, index, data),
-            Command::Found(members) => self.bootstrap(step, members),
-        }
-    }
-
-    fn on_message(&mut self, step: &mut LogStep<'_>, from: NodeId, message: Message) {
-        if message.number() > self.highest_number().saturating_add(MAX_BALLOT_JUMP) {
-            return;
-        }
-
-        match message {
-            Message::Ask { ballot } => self.on_ask(step, from, ballot),
-            Message::Answer { ballot, granted, promised } => {
-                self.on_answer(step, from, ballot, granted, promised);
-            }
-            Message::Prepare { ballot, last, commit, released } => {
-                self.on_prepare(step, from, ballot, *last, commit, released.as_deref().copied());
-            }
-            Message::Promise { ballot, last, after, tail } => {
-                let promise = Promise { last: *last, after, tail, is_torn: false };
-                self.on_promise(step, from, ballot, promise);
-            }
-            Message::Refuse { ballot, promised } => self.on_refuse(step, ballot, promised),
-            Message::Fetch { ballot, after } => self.on_fetch(step, from, ballot, after),
-            Message::Tail { ballot, after, entries } => {
-                self.on_tail(step, from, ballot, after, entries);
-            }
-            Message::Append { ballot, after, entries, commit, sent } => {
-                let after = after.position(ballot);
-                let append = following::Append { ballot, after, entries, commit, sent };
-                self.on_append(step, from, append);
-            }
-            Message::Appended { ballot, matched, sent } => {
-                // A late answer is what shows that the timeout was too short.
-                if ballot.node == step.cx.me && sent != leading::UNANSWERED {
-                    self.on_reply(from, sent, step.cx.now);
-                }
-                self.on_appended(step, from, ballot, matched, sent);
-            }
-            Message::Durable { ballot, index } => self.on_durable(step, from, ballot, index),
-            Message::Chunk { ballot, piece } => self.on_chunk(step, from, ballot, *piece),
-            Message::Pull { ballot, at, offset } => self.on_pull(step, from, ballot, *at, offset),
-            Message::Released { ballot } => self.on_released(step, from, ballot),
-            Message::TakeOver { ballot } => self.on_take_over(step, from, ballot),
-            Message::Extension(extension) => self.on_extension(step, from, *extension),
-        }
-    }
-
-    fn on_extension(&mut self, step: &mut LogStep<'_>, from: NodeId, extension: Extension) {
-        match extension {
-            Extension::Bind { ballot, sent, timeout_us, round_trip_us } => {
-                if ballot.node == from {
-                    self.on_bind(step, (ballot, sent), timeout_us, round_trip_us);
-                }
-            }
-            Extension::Bound { ballot, sent, bound_us, needed_us, is_repairing } => {
-                self.on_bound(step, from, (ballot, sent), (bound_us, needed_us), is_repairing);
-            }
-            Extension::Probe { sent, needed_us } => self.on_probe(step, from, sent, needed_us),
-            Extension::Echo { sent } => self.on_reply(from, sent, step.cx.now),
-            Extension::Survey { nonce } => self.on_survey(step, from, nonce),
-            Extension::Surveyed { nonce, leader, .. } => {
-                leader.into_iter().for_each(|leader| self.on_surveyed(nonce, leader.last));
-            }
-            Extension::Abstain { ballot } => self.on_abstain(step, from, ballot),
-            Extension::TornPromise { ballot, last, after, tail } => {
-                self.on_promise(step, from, ballot, Promise { last, after, tail, is_torn: true });
-            }
-        }
     }
 }
 

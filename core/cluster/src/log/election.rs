@@ -11,7 +11,7 @@ use quorate_machine::{NodeId, Time};
 use rand_core::Rng;
 
 use super::entry::{Ballot, Position};
-use super::leading::LeaderState;
+use super::leader_state::LeaderState;
 use super::message::{Extension, Message, Record};
 use super::page::Page;
 use super::repairing::Repair;

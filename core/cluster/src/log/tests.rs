@@ -5,6 +5,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec;
+use alloc::vec::Vec;
 
 use quorate_machine::{Recorded, WallTime};
 
