@@ -1,31 +1,30 @@
 //! The mirror's side of the protocol: admits owners, grants leases, answers audits and evicts
 //! stores.
 
+mod admission;
 mod eviction;
+mod evidence;
+mod leases;
+mod limits;
 mod sharing;
 mod succession;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, earliest};
 use quorate_mesh::contact::Contact;
-use quorate_mesh::handshake::MAX_ADDRESS;
-use quorate_mesh::ticket::MAX_TICKET_CONTACTS;
-use quorate_store::entry::{Entry, Link};
 use quorate_store::hash::Hash;
 use quorate_store::store::Founding;
 
 use super::StepContext;
-use super::accounting::{Accounting, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
-use super::audit::{EntryPosition, PLACES, Proof};
+use super::accounting::{Accounting, MAX_TRUSTED, Reason, Terms, Trust};
 use super::clock::MirrorClock;
 use super::collection::Going;
-use super::message::{Body, Command, Event, Eviction, Message, MirrorNotification};
+use super::message::{Body, Command, Event, Eviction, Message};
 use super::read_priority::Demand;
-use super::statement::{MAX_TIPS, Receipt, Signed, Statement};
+use super::statement::Signed;
 use super::tokens::Tokens;
 
 /// Interval at which the mirror's clock is persisted while a lease or grace period is running, in
@@ -39,9 +38,6 @@ quorate_machine::limit!(MAX_EVICTIONS: usize, 1..=4);
 /// Maximum number of receipts that can be waiting for the host.
 const MAX_PENDING: usize = 1024;
 quorate_machine::limit!(MAX_PENDING: usize, 1..=4);
-/// A renewal is not persisted if it extends the lease by less than its duration divided by this
-/// number.
-const MIN_EXTENSION_DIVISOR: u64 = 100;
 /// For an owner with at most this many stores, adding one lowers the others' size limits at once.
 /// With more stores, each has only a small share anyway.
 const FEW_STORES: usize = 16;
@@ -243,14 +239,6 @@ impl Server {
         self.resend_notices(step, peer);
     }
 
-    /// Returns whether `peer` is a mesh member, is trusted, or has a lease.
-    fn knows(&self, peer: &NodeId) -> bool {
-        self.members.contains(peer)
-            || self.accounting.trusted().contains_key(peer)
-            || self.shared.contains_key(peer)
-            || self.accounting.account(peer).is_some()
-    }
-
     pub(super) fn message(&mut self, step: &mut StepContext<'_>, from: NodeId, message: Message) {
         match message {
             Message::Ask { serial, founding, contacts, priority, token } => {
@@ -271,227 +259,6 @@ impl Server {
             // Ignore messages that only mirrors send.
             _ => {}
         }
-    }
-
-    fn on_ask(&mut self, step: &mut StepContext<'_>, owner: NodeId, request: Request) {
-        let (serial, store) = (request.serial, request.founding.store());
-        let leased = match self.lease(step, owner, request) {
-            Err(Refusal::NotTrusted) => {
-                self.remaining_owner(&owner, &store).ok_or(Refusal::NotTrusted)
-            }
-            leased => leased,
-        };
-        let holder = match leased {
-            Ok(holder) => holder,
-            Err(reason) => {
-                step.send(owner, Message::Refused { serial, reason });
-                // Resend pending notices: if one was lost, the owner may believe that its store is
-                // still mirrored.
-                self.resend_notices(step, owner);
-                return step.notify(MirrorNotification::Refused { store, owner, reason });
-            }
-        };
-
-        if let Some(until) = self.linked.get_mut(&owner) {
-            *until = None;
-        }
-        // Drop the oldest request if the host has not answered it. Its owner will retry.
-        if self.receipts.len() >= MAX_PENDING::get() {
-            self.receipts.pop_first();
-        }
-        self.next_ticket += 1;
-        self.receipts.insert(self.next_ticket, PendingReceipt { owner, holder, store, serial });
-        step.fx.emit(Event::Describe { ticket: self.next_ticket, owner, store });
-    }
-
-    /// Grants or renews the lease of `peer`, or else of its predecessor. Returns whose it is.
-    fn lease(
-        &mut self,
-        step: &mut StepContext<'_>,
-        peer: NodeId,
-        request: Request,
-    ) -> Result<NodeId, Refusal> {
-        let Request { founding, contacts, priority, token, .. } = request;
-        let store = founding.store();
-        let (owner, granted) = match self.authorize(step, &peer, token.as_ref()) {
-            Ok(granted) => (peer, granted),
-            Err(reason) => self.admitted_predecessor(step, &peer).ok_or(reason)?,
-        };
-        bug!(tokens_grant_the_usual => let granted = None);
-        if !self.surveyed {
-            return Err(Refusal::Starting);
-        }
-        if self.own == Some(store) {
-            return Err(Refusal::Member);
-        }
-        self.accounting.may_lease(&owner, &store, granted)?;
-        let fits = |contact: &Contact| contact.address.len() <= MAX_ADDRESS;
-        let contacts = contacts.into_iter().filter(fits).take(MAX_TICKET_CONTACTS);
-        let contacts: Vec<Contact> = contacts.collect();
-        if self.accounting.get(&store).is_none() {
-            self.record(step, Body::Store { founding, contacts: contacts.clone() });
-        }
-        if self.accounting.get(&store).is_some_and(|mirrored| mirrored.leaving.is_some()) {
-            self.record(step, Body::Spared(store));
-        }
-        let lease_ms = self.accounting.terms().lease_ms;
-        let until_ms = step.ms() + lease_ms;
-        let before = self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
-        let is_renewal = before.is_some_and(|lease| !lease.ended);
-        // A successor does not know which priority the owner has chosen.
-        let priority = before.filter(|_| owner != peer).map_or(priority, |lease| lease.priority);
-        let same = before.is_some_and(|lease| {
-            let late = lease.until_ms + lease_ms / MIN_EXTENSION_DIVISOR >= until_ms;
-            !lease.ended && lease.priority == priority && late
-        });
-        // The quota is recorded with each lease, so that it survives changes to trust and to the
-        // terms.
-        let allowance = self.accounting.allowance(&owner, granted);
-        let same =
-            same && self.accounting.account(&owner).is_some_and(|has| has.quota_bytes == allowance);
-        if !same {
-            let lease = Lease { until_ms, priority, ended: false };
-            self.record(step, Body::Lease { store, owner, lease, granted: Some(allowance) });
-            self.share_quota(step, &owner, &store);
-        }
-        // All of an owner's leases are renewed alike, so a renewal says nothing about use.
-        if !is_renewal {
-            self.accounting.touch(&store, step.ms());
-        }
-        self.serve_store(step, &store, contacts);
-        step.notify(MirrorNotification::Leased { store, owner, lease_ms });
-        Ok(owner)
-    }
-
-    /// Lowers the size limits of the other stores of `owner`, so that they leave part of its quota
-    /// for `new`.
-    fn share_quota(&mut self, step: &mut StepContext<'_>, owner: &NodeId, new: &Hash) {
-        let stores = self.accounting.account(owner).map(|account| &account.stores);
-        let few = stores.filter(|stores| stores.len() <= FEW_STORES::get()).into_iter().flatten();
-        let others: Vec<Hash> = few.filter(|store| *store != new).copied().collect();
-        others.into_iter().for_each(|store| self.update_limit(step, store));
-    }
-
-    /// Persists the quota of `owner` again, because the record that contains it (its trust, or its
-    /// lease on `ending`) is about to be replaced.
-    fn persist_quota(&mut self, step: &mut StepContext<'_>, owner: NodeId, ending: Option<Hash>) {
-        let Some(account) = self.accounting.account(&owner) else { return };
-        let store = account.stores.iter().copied().find(|store| Some(*store) != ending);
-        let granted = Some(account.quota_bytes);
-        let lease =
-            store.and_then(|store| self.accounting.get(&store)?.leases.get(&owner).copied());
-        if let (Some(store), Some(lease)) = (store, lease) {
-            self.record(step, Body::Lease { store, owner, lease, granted });
-        }
-    }
-
-    /// Checks that `owner` is admitted, and returns the quota that its token grants, if any.
-    fn authorize(
-        &self,
-        step: &StepContext<'_>,
-        owner: &NodeId,
-        token: Option<&Signed>,
-    ) -> Result<Option<u64>, Refusal> {
-        let trusted = self.members.contains(owner) || self.accounting.trusted().contains_key(owner);
-        let by_token = token.map(|signed| granted_by(step, &self.tokens, owner, signed));
-        match by_token.unwrap_or(Err(Refusal::NotTrusted)) {
-            // A trusted owner is admitted even with an invalid or expired token.
-            Err(_) if trusted => Ok(None),
-            Err(reason) => self.shared.get(owner).map(|(_, it)| it.quota_bytes).ok_or(reason),
-            granted => granted,
-        }
-    }
-
-    /// Returns the grounds on which `owner` would be granted a lease, if any. An owner that has a
-    /// store here without being trusted was admitted by a token.
-    pub(super) fn lets_in(&self, owner: &NodeId) -> Option<Entitled> {
-        if self.members.contains(owner) {
-            return Some(Entitled::Member);
-        }
-        if self.accounting.trusted().contains_key(owner) || self.shared.contains_key(owner) {
-            return Some(Entitled::Trusted);
-        }
-        self.tokens.may_have(owner).then_some(Entitled::Token)
-    }
-
-    /// Asks the host to replicate and serve a store, up to its size limit.
-    fn serve_store(&mut self, step: &mut StepContext<'_>, store: &Hash, contacts: Vec<Contact>) {
-        let Some(mirrored) = self.accounting.get(store) else { return };
-        let contacts = if contacts.is_empty() { mirrored.contacts.clone() } else { contacts };
-        let limit_bytes = self.log_limit(store);
-        self.limits.insert(*store, limit_bytes);
-        step.fx.emit(Event::Keep { founding: mirrored.founding, contacts, limit_bytes });
-    }
-
-    fn on_delete(&mut self, step: &mut StepContext<'_>, owner: NodeId, store: Hash) {
-        self.end_lease(step, owner, store);
-        let predecessors = self.predecessors_at(&owner, &store);
-        for predecessor in &predecessors {
-            self.end_lease(step, *predecessor, store);
-        }
-
-        let left = self.accounting.get(&store).filter(|mirrored| mirrored.leaving.is_none());
-        let mine = left.is_some_and(|mirrored| {
-            mirrored.leases.contains_key(&owner) || !predecessors.is_empty()
-        });
-        let wanted = left.is_some_and(super::accounting::MirroredStore::is_leased);
-        bug!(one_owner_deletes_for_all => {
-            let others: Vec<NodeId> =
-                left.iter().flat_map(|mirrored| mirrored.owners()).map(|(owner, _)| owner).collect();
-            others.into_iter().for_each(|other| self.end_lease(step, other, store));
-            self.mark_for_removal(step, store, Reason::Deleted);
-        });
-        let is_excluded = self.excluded.get(&store).is_some_and(|all| all.contains(&owner));
-        if mine && !wanted && !is_excluded {
-            self.mark_for_removal(step, store, Reason::Deleted);
-        }
-        step.send(owner, Message::Deleted(store));
-    }
-
-    /// Ends the lease of `owner` on `store`, if it is active.
-    fn end_lease(&mut self, step: &mut StepContext<'_>, owner: NodeId, store: Hash) {
-        let lease = self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
-        if let Some(lease) = lease.filter(|lease| !lease.ended) {
-            let lease = Lease { ended: true, ..*lease };
-            self.persist_quota(step, owner, Some(store));
-            self.record(step, Body::Lease { store, owner, lease, granted: None });
-            step.notify(MirrorNotification::Ended { store, owner });
-        }
-    }
-
-    /// Marks an unleased store for removal after the grace period.
-    fn mark_for_removal(&mut self, step: &mut StepContext<'_>, store: Hash, reason: Reason) {
-        let at_ms = step.ms() + self.accounting.terms().grace_ms;
-        self.record(step, Body::Leaving { store, leaving: Leaving { at_ms, reason } });
-        self.limits.remove(&store);
-        step.fx.emit(Event::Shelve(store));
-    }
-
-    fn on_challenge(
-        &mut self,
-        step: &mut StepContext<'_>,
-        from: NodeId,
-        nonce: u64,
-        store: Hash,
-        positions: Vec<EntryPosition>,
-    ) {
-        let leases = self.accounting.get(&store).and_then(|mirrored| mirrored.leases.get(&from));
-        if leases.is_none_or(|lease| lease.ended) && !self.is_successor(&from, &store) {
-            // The owner is unaware that its lease has ended, so a notice was lost. Resend it.
-            return self.resend_notices(step, from);
-        }
-        if positions.len() > PLACES {
-            return;
-        }
-        // A new challenge replaces the lease's pending one.
-        self.next_ticket += 1;
-        self.proofs.insert((from, store), (self.next_ticket, nonce));
-        step.fx.emit(Event::Read {
-            ticket: self.next_ticket,
-            owner: from,
-            store,
-            places: positions,
-        });
     }
 
     pub(super) fn command(&mut self, step: &mut StepContext<'_>, command: Command) {
@@ -578,80 +345,6 @@ impl Server {
         }
     }
 
-    pub(super) fn blob_bytes(&self, store: &Hash) -> u64 {
-        self.blobs.get(store).copied().unwrap_or(0)
-    }
-
-    /// Returns the size up to which a store's log may grow, in bytes.
-    fn log_limit(&self, store: &Hash) -> u64 {
-        self.accounting.limit_bytes(store).saturating_sub(self.blob_bytes(store))
-    }
-
-    fn on_blobs(&mut self, step: &mut StepContext<'_>, store: Hash, bytes: u64, is_request: bool) {
-        let (Some(mirrored), before) = (self.accounting.get(&store), self.blob_bytes(&store))
-        else {
-            return;
-        };
-        if is_request && bytes.saturating_sub(before) > self.accounting.blob_room(&store) {
-            return;
-        }
-        self.accounting.measure(&store, mirrored.bytes - before + bytes);
-        self.blobs.insert(store, bytes);
-        // The owner's other stores now have less room.
-        let owners = self.accounting.get(&store).into_iter().flat_map(|mirrored| mirrored.owners());
-        for (owner, _) in owners.collect::<Vec<_>>() {
-            self.share_quota(step, &owner, &store);
-        }
-        self.update_limit(step, store);
-    }
-
-    /// Sends a store's size limit to the host if it has changed.
-    fn update_limit(&mut self, step: &mut StepContext<'_>, store: Hash) {
-        let limit_bytes = self.log_limit(&store);
-        let leaves = self.accounting.get(&store).is_none_or(|mirrored| mirrored.leaving.is_some());
-        if !leaves && self.limits.insert(store, limit_bytes) != Some(limit_bytes) {
-            step.fx.emit(Event::Limit { store, limit_bytes });
-        }
-    }
-
-    fn on_described(
-        &mut self,
-        step: &mut StepContext<'_>,
-        ticket: u64,
-        mut tips: Vec<Link>,
-        entries: u64,
-    ) {
-        let Some(pending) = self.receipts.remove(&ticket) else { return };
-        let PendingReceipt { owner, holder, store, serial } = pending;
-        let Some(mirrored) = self.accounting.get(&store) else { return };
-        let Some(lease) = mirrored.leases.get(&holder).filter(|lease| !lease.ended) else { return };
-        tips.truncate(MAX_TIPS);
-        let receipt = Receipt {
-            mirror: step.cx.me,
-            owner,
-            store,
-            serial,
-            tips,
-            entries,
-            bytes: mirrored.bytes,
-            lease_ms: lease.until_ms.saturating_sub(step.ms()),
-            at: step.cx.wall,
-        };
-        let signed = Signed::sign(&step.config.identity, Statement::Receipt(receipt));
-        step.send(owner, Message::Receipt(signed));
-    }
-
-    fn prove(&mut self, step: &mut StepContext<'_>, ticket: u64, entries: Vec<Option<Bytes>>) {
-        let pending = self.proofs.iter().find(|(_, (of, _))| *of == ticket);
-        let Some((lease, (_, nonce))) = pending.map(|(lease, pending)| (*lease, *pending)) else {
-            return;
-        };
-        self.proofs.remove(&lease);
-        let proof = |bytes: Option<Bytes>| Some(Proof::of(&Entry::decode(bytes?).ok()?, nonce));
-        let proofs = entries.into_iter().map(proof).collect();
-        step.send(lease.0, Message::Shown { nonce, proofs });
-    }
-
     pub(super) fn tick(&mut self, step: &mut StepContext<'_>) {
         let now = step.cx.now;
         while let Some((_, owner, store)) =
@@ -705,27 +398,4 @@ impl Server {
                 && self.receipts.len() <= MAX_PENDING::get()
         );
     }
-}
-
-/// Validates a token for `owner`, and returns the quota that it grants, if any.
-fn granted_by(
-    step: &StepContext<'_>,
-    tokens: &Tokens,
-    owner: &NodeId,
-    signed: &Signed,
-) -> Result<Option<u64>, Refusal> {
-    let mine = |of: &&super::statement::Token| of.mirror == step.cx.me && of.owner == *owner;
-    let token = signed.token().filter(mine).ok_or(Refusal::TokenInvalid)?;
-    bug!(anybody_signs_tokens => return Ok(token.quota_bytes));
-    // A thief could sign tokens with an old key, so those count only if this mirror issued them.
-    let keys = step.config.identity.key_chain();
-    let previous = keys.previous().filter(|(_, until)| step.cx.wall < *until).map(|(key, _)| key);
-    let mut keys = [keys.newest()].into_iter().chain(previous);
-    if !keys.any(|key| signed.is_signed_by(&key, step.config.verify))
-        && !tokens.lists(owner, signed)
-    {
-        return Err(Refusal::TokenInvalid);
-    }
-    let expired = token.until <= step.cx.wall || !tokens.count(owner, signed);
-    if expired { Err(Refusal::TokenExpired) } else { Ok(token.quota_bytes) }
 }
