@@ -6,23 +6,21 @@
 //! registries have equal bytes and a snapshot cannot contradict itself.
 //!
 //! From level 3 the version is followed by a list of [files](crate::cluster::files). If that is
-//! empty, the registry's [`records`] follow.
+//! empty, the registry's [`records`] follow. The layout of the lower levels is in [`migrate`].
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod blocks;
+mod migrate;
 pub(super) mod records;
 
 use blocks::BlockWriter;
 
-use super::command::Change;
 use super::history::History;
 use super::keys::Value;
 use super::leases::{Lease, Timer};
@@ -60,20 +58,6 @@ impl fmt::Display for SnapshotError {
 
 impl core::error::Error for SnapshotError {}
 
-/// The header of a snapshot.
-#[derive(Serialize, Deserialize)]
-struct Head {
-    revision: u64,
-    clock_ms: u64,
-    /// The oldest revision from which the history is complete.
-    oldest: u64,
-    keys: u64,
-    leases: u64,
-    names: u64,
-    revisions: u64,
-    aspirants: BTreeSet<NodeId>,
-}
-
 #[derive(Serialize, Deserialize)]
 struct LeaseEntry {
     id: u64,
@@ -91,30 +75,8 @@ impl Registry {
         if self.has_versions() {
             out.push(NO_FILES);
             BlockWriter::append_to(&mut out, |writer| self.write_records(writer));
-            return out.into();
-        }
-        let mut write = Writer(&mut out);
-        write.part(&Head {
-            revision: self.revision,
-            clock_ms: self.clock_ms,
-            oldest: self.history.oldest(),
-            keys: self.keys.len() as u64,
-            leases: self.leases.len() as u64,
-            names: self.names.len() as u64,
-            revisions: self.history.len() as u64,
-            aspirants: self.aspirants.clone(),
-        });
-        for (&id, &Lease { node, ttl_ms, deadline_ms, .. }) in &self.leases {
-            write.part(&LeaseEntry { id, node, ttl_ms, deadline_ms });
-        }
-        for (key, value) in &self.keys {
-            write.part(&value.item(key));
-        }
-        for (name, Name { holder, queue }) in &self.names {
-            write.part(&(name, holder, queue));
-        }
-        for (revision, changes) in self.history.iter() {
-            write.part(&(revision, changes));
+        } else {
+            self.write_parts(&mut out);
         }
         out.into()
     }
@@ -132,36 +94,7 @@ impl Registry {
             loader.load(rest.strip_prefix(&[NO_FILES]).ok_or(SnapshotError::Malformed)?)?;
             return loader.finish();
         }
-        let mut read = Reader(rest);
-        let head: Head = read.part()?;
-        let mut registry = Registry {
-            index: head.revision,
-            revision: head.revision,
-            clock_ms: head.clock_ms,
-            history: History::from(head.oldest),
-            aspirants: head.aspirants,
-            level,
-            ..Registry::default()
-        };
-        bug!(clock_not_in_the_snapshot => registry.clock_ms = 0);
-        bug!(level_not_in_the_snapshot => registry.level = Level::V1);
-        for _ in 0..head.leases {
-            registry.load_lease(read.part()?)?;
-        }
-        for _ in 0..head.keys {
-            registry.load_item(read.part()?)?;
-        }
-        for _ in 0..head.names {
-            let (name, holder, queue) = read.part()?;
-            registry.load_name(name, holder, queue)?;
-        }
-        for _ in 0..head.revisions {
-            let (revision, changes): (u64, Vec<Change>) = read.part()?;
-            registry.history.push(revision, changes);
-        }
-        // The snapshot may come from a peer, so validate it.
-        let sound = read.0.is_empty() && registry.validate().is_ok();
-        if sound { Ok(registry) } else { Err(SnapshotError::Malformed) }
+        Registry::from_parts(level, rest)
     }
 
     /// Builds a registry at `revision` from the `items` that have no lease, with an empty history.
@@ -245,23 +178,4 @@ impl Registry {
 /// Fails if an insertion replaced an existing entry, since a snapshot has no duplicate keys.
 fn reject_duplicate<T>(before: Option<T>) -> Result<(), SnapshotError> {
     if before.is_none() { Ok(()) } else { Err(SnapshotError::Malformed) }
-}
-
-struct Writer<'a>(&'a mut Vec<u8>);
-
-impl Writer<'_> {
-    fn part(&mut self, part: &impl Serialize) {
-        postcard::to_extend(part, self.0).expect("serializing to a Vec cannot fail");
-    }
-}
-
-struct Reader<'a>(&'a [u8]);
-
-impl Reader<'_> {
-    fn part<T: DeserializeOwned>(&mut self) -> Result<T, SnapshotError> {
-        let (part, rest) =
-            postcard::take_from_bytes(self.0).map_err(|_| SnapshotError::Malformed)?;
-        self.0 = rest;
-        Ok(part)
-    }
 }
