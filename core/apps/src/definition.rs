@@ -52,6 +52,7 @@ pub mod ingress;
 pub mod jobs;
 #[cfg(test)]
 mod limits;
+mod migrate;
 pub mod partition_data;
 pub mod process;
 pub mod release;

@@ -9,13 +9,9 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::definition::replication_defaults::two;
-use crate::definition::{Definition, STANDBYS};
+use crate::definition::STANDBYS;
 use crate::record::{Synced, View};
 use crate::values::{Id, Name};
-
-/// The option with which 0.3.0 marked a stack whose `copies` it had lowered for a cluster of one node.
-const LOWERED: &str = "single_copy";
 
 impl View {
     /// Returns the number of replicas that a commit to `database` needs now, or 0 if it is not defined.
@@ -51,19 +47,8 @@ pub fn next_limit(
     u32::try_from(limit.max(placed).clamp(1, STANDBYS + 1)).ok()
 }
 
-impl Definition {
-    /// Gives a stack that 0.3.0 has lowered its default `copies` back. Deserialization does this.
-    pub(crate) fn migrate_copies(&mut self) {
-        if self.stack.as_mut().is_some_and(|it| it.options.remove(LOWERED).is_some()) {
-            self.volume.values_mut().for_each(|it| it.copies = it.copies.max(two()));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use alloc::format;
-
     use quorate_machine::NodeId;
 
     use super::*;
@@ -94,18 +79,5 @@ mod tests {
         assert_eq!(limit(&[1, 2], &[1, 2], Some(1), 2), Some(2));
         assert_eq!(limit(&[1], &[1], Some(3), 1), Some(3));
         assert_eq!(limit(&[1], &[1, 2], Some(1), 2), Some(1), "a drained node is leaving");
-    }
-
-    #[test]
-    fn only_a_stack_that_was_lowered_gets_its_default_back() {
-        let copies = |options: &str| {
-            let stack = format!(r#"{{"project":"P","services":{{}},"options":{{{options}}}}}"#);
-            let volume = r#"{"stack":{"path":"/stack","copies":1}}"#;
-            let text = format!(r#"{{"name":"wiki","stack":{stack},"volume":{volume}}}"#);
-            let definition: Definition = serde_json::from_str(&text).unwrap();
-            assert!(definition.stack.unwrap().options.is_empty());
-            definition.database.values().map(|it| it.copies).max()
-        };
-        assert_eq!([copies(r#""single_copy":["true"]"#), copies("")], [Some(2), Some(1)]);
     }
 }
