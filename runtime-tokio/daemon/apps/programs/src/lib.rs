@@ -27,6 +27,7 @@ pub mod host_name;
 pub mod images;
 mod interfaces;
 pub mod libraries;
+mod migrate;
 pub mod output;
 pub mod own_user;
 pub mod private;

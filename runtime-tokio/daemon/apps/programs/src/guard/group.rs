@@ -21,6 +21,7 @@ use quorate_platform::{mounts, proc};
 use tokio::time::sleep;
 
 use crate::backend::limits::{self, LimitsError};
+use crate::migrate;
 
 /// The file in an application's directory that contains the path of its cgroup.
 const PATH_FILE: &str = "group";
@@ -53,31 +54,30 @@ pub(super) fn create(folder: &Path, limits: Limits) -> Result<Option<PathBuf>, L
     Ok(Some(group))
 }
 
-/// Returns the name of the cgroup for the application in `folder`, and the one that earlier versions
-/// gave it.
-fn names(folder: &Path) -> Option<[String; 2]> {
+/// Returns the name of the cgroup for the application in `folder`.
+fn name(folder: &Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt;
 
     let folder = folder.canonicalize().ok()?;
     // Several nodes on one machine may run applications with the same name, and on separate file
     // systems their directories may have the same inode number.
     let metadata = fs::metadata(&folder).ok()?;
-    let earlier = format!("quorate-{}-{}", folder.file_name()?.to_str()?, metadata.ino());
-    Some([format!("{earlier}-{}", metadata.dev()), earlier])
+    let app = folder.file_name()?.to_str()?;
+    Some(format!("quorate-{app}-{}-{}", metadata.ino(), metadata.dev()))
 }
 
 /// Returns the application's cgroup. A path that is damaged, or was copied from another node's
 /// directory, is not used.
 fn find(folder: &Path) -> Option<PathBuf> {
-    let names = names(folder)?;
+    let name = name(folder)?;
+    let names = [name.as_str(), migrate::group_name(&name)];
     let is_ours = |group: &PathBuf| group.is_dir() && names.iter().any(|it| group.ends_with(it));
     let noted = fs::read_to_string(folder.join(PATH_FILE)).ok().map(PathBuf::from);
-    noted.filter(is_ours).or_else(|| Some(own()?.join(&names[0])))
+    noted.filter(is_ours).or_else(|| Some(own()?.join(&name)))
 }
 
 fn create_in(parent: &Path, folder: &Path) -> Option<PathBuf> {
-    let [name, _] = names(folder)?;
-    let group = parent.join(name);
+    let group = parent.join(name(folder)?);
     match fs::create_dir(&group) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return None,
         _ => {}
