@@ -451,12 +451,8 @@ fn write_instance_for(
     let disk = files::disk_id(path).map_err(|error| io_at(path, error))?;
     let contents = |file: &File| -> io::Result<Vec<u8>> {
         let itself = file.metadata()?;
-        let line = |log, disk| format!("{distrusted}{}\n", instance_line(disk, log, &itself));
-        // Write each fingerprint in both formats. Older versions understand only the first.
-        let lines = logs.iter().flat_map(|log| [line(log, None), line(log, Some(disk))]);
-        let mut lines: Vec<String> = lines.collect();
-        lines.dedup();
-        Ok(lines.concat().into_bytes())
+        let line = |log| format!("{distrusted}{}\n", instance_line(Some(disk), log, &itself));
+        Ok(logs.iter().copied().map(line).collect::<String>().into_bytes())
     };
     // Only the directory of a node that has run has spares.
     let files = [INSTANCE_FILE, SPARE_INSTANCE_FILE].map(|name| path.join(name));
