@@ -80,6 +80,7 @@ pub use rebuild::awaits_rebuild;
 pub use secondary::home_of;
 use sources::Sources;
 
+mod migrate;
 mod old_journal;
 mod old_replicas;
 mod ownership;
@@ -609,7 +610,7 @@ fn fingerprint(file: &Metadata, disk: Option<u32>) -> String {
     match (born, disk) {
         (Some(born), _) => format!("{INODE}{inode} born {}", born.as_nanos()),
         (None, Some(disk)) => format!("{INODE}{inode}{DISK}{disk:08x}"),
-        (None, None) => format!("{INODE}{inode} device {}", file.dev()),
+        (None, None) => migrate::fingerprint(file),
     }
 }
 
