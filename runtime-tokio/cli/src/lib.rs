@@ -18,4 +18,4 @@ use unicode_ident as _;
 
 pub use cli::main;
 #[cfg(madsim)]
-pub use cli::{commands, simulate};
+pub use cli::{commands, examples, simulate};

@@ -1,10 +1,11 @@
-//! Every command of the binary, and how the operator uses it. A run does not start while a command
-//! is missing here.
+//! How the operator uses each command of the binary. It types the examples of an operation's command that no list
+//! here names. A run does not start while any other command is missing.
 //!
 //! The operator draws commands, and not control requests, of which one command may send several. So
 //! it covers the command line too, and a person can type its transcripts.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 /// Commands whose effects the operator checks.
 const CHECKED: &[&str] = &[
@@ -69,19 +70,16 @@ const CHECKED: &[&str] = &[
 
 /// Lines that the operator types at any time, on any host. They must not crash, fail without a
 /// message, or break anything else. `@host` is a host's name, `@id` its node's id, and `@a1` that of `a1`.
-pub const CASUAL: &[&str] = &[
+const CASUAL: &[&str] = &[
     "config show",
     "name",
     "name @id @host",
-    "peers",
     "audit",
     "audit --failed --limit 3",
     "history colour",
-    "heads colour",
     "put colour @host",
     "watch",
     "counter set visits 3",
-    "set remove guests Dana",
     "batch put\u{a0}colour\u{a0}@host counter\u{a0}add\u{a0}rounds\u{a0}1",
     "export",
     "backup list backups/",
@@ -97,7 +95,6 @@ pub const CASUAL: &[&str] = &[
     "store create twin",
     "store snapshot save main.snapshot",
     "store snapshot load main.snapshot",
-    "key status",
     "key rotate",
     "key rotate",
     "key rotate --window 0s",
@@ -106,13 +103,10 @@ pub const CASUAL: &[&str] = &[
     "key approve not-a-request",
     "key forget 8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c",
     "proof root",
-    "proof publish",
     "proof get colour",
     "proof list",
     "join-token create",
-    "join-token list",
     "join-token revoke 00000000",
-    "cluster init",
     "cluster recover",
     "cluster status",
     "status",
@@ -144,14 +138,9 @@ pub const CASUAL: &[&str] = &[
     "app rollback other",
     "app restore other --at 1h --yes",
     "deploy @other.toml --dry-run",
-    "app history shop",
     "app list",
     "app status",
     "app show shop",
-    "app check shop",
-    "app explain shop",
-    "app usage shop",
-    "app traffic shop",
     "app owner shop key",
     "app logs shop",
     "app exec shop -- true",
@@ -165,11 +154,8 @@ pub const CASUAL: &[&str] = &[
     "env set shop MODE=fast",
     "env remove shop MODE",
     "secret set TOKEN --file web.toml",
-    "secret list",
     "secret remove TOKEN",
-    "app renew shop",
     "app snapshot create shop",
-    "app snapshot list shop",
     "app snapshot export shop exported.db",
     "app volume import shop --from imported",
     "app volume export shop --to exported",
@@ -181,7 +167,6 @@ pub const CASUAL: &[&str] = &[
     "zone promote shop",
     "zone promote other",
     "zone witness not-a-ticket",
-    "service list",
     "service find db",
     "service register db --port 5432 --id one --ttl 5s",
     "service deregister db one",
@@ -193,14 +178,10 @@ pub const CASUAL: &[&str] = &[
     "mirror token @id",
     "mirror use @b1@10.0.0.4:4470",
     "mirror use @b1@10.0.0.4:4470 --all-stores --plaintext",
-    "mirror list",
-    "mirror renew",
-    "mirror audit",
     "mirror backup missing/",
     "mirror delete 00000000",
     "gc plan",
     "gc run",
-    "gc history",
     "debug capture node.capsule",
     // The nodes have no rollout settings, so these are only refused.
     "rollout status",
@@ -267,20 +248,41 @@ pub fn arguments(line: &str) -> impl Iterator<Item = String> {
     line.split(' ').map(|word| word.replace('\u{a0}', " "))
 }
 
-/// Returns the commands that no list has, and the lines that the binary cannot parse.
+fn is_prefix(prefix: &str, of: &str) -> bool {
+    format!("{of} ").starts_with(&format!("{prefix} "))
+}
+
+fn is_listed(command: &str) -> bool {
+    CHECKED.iter().chain(CASUAL).any(|line| is_prefix(command, line))
+        || UNUSED.iter().any(|unused| is_prefix(unused, command))
+}
+
+/// Returns [`CASUAL`], and the examples of the commands that are in no list, unless they need a shell.
+pub fn casual_lines() -> &'static [&'static str] {
+    static LINES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+        let unlisted = quorate::examples().filter(|(command, _)| !is_listed(command));
+        let examples = unlisted.flat_map(|(_, examples)| examples);
+        let lines = examples.filter_map(|example| example.strip_prefix("quorate "));
+        let plain = lines.filter(|line| !line.contains(['"', '\'', '$', '<', '>', '|', '\\']));
+        CASUAL.iter().copied().chain(plain).collect()
+    });
+    &LINES
+}
+
+/// Returns the commands that the operator would never type, and the lines that the binary cannot parse.
 pub fn gaps() -> Vec<String> {
     let (root, mut commands) = (quorate::commands(), BTreeSet::new());
     collect(&root, "", &mut commands);
-    let is_prefix = |prefix: &str, of: &str| format!("{of} ").starts_with(&format!("{prefix} "));
     commands.retain(|command| {
-        !CHECKED.iter().chain(CASUAL).any(|line| is_prefix(command, line))
-            && !UNUSED.iter().any(|unused| is_prefix(unused, command))
+        !is_listed(command) && !casual_lines().iter().any(|line| is_prefix(command, line))
     });
+
     let is_invalid = |line: &&&str| {
         let line = format!("quorate {line}").replace("@host", "a1");
         root.clone().try_get_matches_from(arguments(&line)).is_err()
     };
-    commands.into_iter().chain(CASUAL.iter().filter(is_invalid).map(ToString::to_string)).collect()
+    let invalid = casual_lines().iter().filter(is_invalid);
+    commands.into_iter().chain(invalid.map(ToString::to_string)).collect()
 }
 
 fn collect(command: &clap::Command, path: &str, into: &mut BTreeSet<String>) {

@@ -4,7 +4,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use crate::catalogue::{CASUAL, OTHER};
+use crate::catalogue::{OTHER, casual_lines};
 
 /// The hosts `a1` to `a3` form a cluster. `b1` is a second zone, and a mirror. Only a [`Drill`]
 /// starts `c1` and `c2`.
@@ -439,6 +439,6 @@ fn draw_action(dice: &mut Dice, kind: usize) -> Action {
 fn draw_line(dice: &mut Dice) -> String {
     let host = HOSTS[dice.pick(&CLUSTER)];
     let other = format!("other{}", dice.below(OTHER.len()));
-    let line = if dice.below(5) == 0 { "app apply @other.toml" } else { dice.pick(CASUAL) };
+    let line = if dice.below(5) == 0 { "app apply @other.toml" } else { dice.pick(casual_lines()) };
     line.replace("@other", &other).replace("@host", host).replace("@id", &format!("@{host}"))
 }

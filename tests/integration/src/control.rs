@@ -1,11 +1,12 @@
 //! Fuzz target for the control socket's protocol of JSON lines.
 
-use std::fmt::Debug;
+use std::io;
 
-use quorate_control::lines;
-use quorate_control::protocol::{Blob, Reply, Request};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use quorate_control::declaration::Request;
+use quorate_control::operations::keys::Put;
+use quorate_control::protocol::wire::append_reply;
+use quorate_control::protocol::{Blob, Reply};
+use quorate_control::{lines, operations};
 use tokio::io::BufReader;
 
 /// Read buffer size, small enough that each line is assembled from many reads.
@@ -190,10 +191,10 @@ pub(crate) const LINES: &[(&str, &str)] = &[
 /// Returns whether `bytes` consists entirely of valid requests or entirely of valid replies.
 #[must_use]
 pub fn lines(bytes: &[u8]) -> bool {
-    let requests = read_all::<Request>(bytes);
-    let replies = read_all::<Reply>(bytes);
-    assert!(requests.is_none() || replies.is_none(), "no line is both");
-    requests.map(written_again).or(replies.map(written_again)).is_some()
+    let is_request = round_trips(bytes, read_request, |lines, it| it.append_to(lines));
+    let is_reply = round_trips(bytes, read_reply, |lines, it| append_reply(lines, it));
+    assert!(!(is_request && is_reply), "no line is both");
+    is_request || is_reply
 }
 
 /// Asserts that a request round-trips, that a truncated request is rejected, and that a flipped bit
@@ -204,11 +205,10 @@ pub fn lines(bytes: &[u8]) -> bool {
 pub fn request(key: Vec<u8>, value: Vec<u8>, cut: usize, bit: usize) {
     let (key, value) = (Blob(key), Blob(value));
     let mut line = Vec::new();
-    let request = Request::Put { key: key.clone(), value: value.clone() };
-    ready(lines::write(&mut line, &request)).expect("room");
-    let read = read_all::<Request>(&line).expect("a request");
-    let [Request::Put { key: k, value: v }] = &read[..] else { panic!("{read:?}") };
-    assert!((k, v) == (&key, &value));
+    Request::from(Put { key: key.clone(), value: value.clone() }).append_to(&mut line);
+    let read = read_all(&line, read_request).expect("a request");
+    let put = read[0].get::<Put>().expect("the same operation");
+    assert!((&put.key, &put.value, read.len()) == (&key, &value, 1));
 
     assert!(!lines(&line[..cut % line.len()]), "cut off");
     let bit = bit % (line.len() * 8);
@@ -216,29 +216,39 @@ pub fn request(key: Vec<u8>, value: Vec<u8>, cut: usize, bit: usize) {
     let _ = lines(&line);
 }
 
-/// Parses every line of `bytes` as a `T`. Returns `None` if there is no line or one is invalid.
-fn read_all<T: DeserializeOwned>(bytes: &[u8]) -> Option<Vec<T>> {
-    let mut stream = BufReader::with_capacity(PIECE_BYTES, bytes);
-    let mut read = Vec::new();
-    while let Some(value) = ready(lines::read(&mut stream)).ok()? {
-        read.push(value);
-    }
-    (!read.is_empty()).then_some(read)
+type Stream<'a> = BufReader<&'a [u8]>;
+type Read<T> = fn(&mut Stream<'_>) -> io::Result<Option<T>>;
+
+fn read_request(stream: &mut Stream<'_>) -> io::Result<Option<Request>> {
+    let request = ready(lines::read_on(stream, &mut Vec::new(), operations::parse))?;
+    request.map(|request| ready(lines::with_payload(request, stream))).transpose()
 }
 
-/// Asserts that `values` survive a write and read unchanged.
-fn written_again<T: Serialize + DeserializeOwned + Debug>(values: Vec<T>) {
-    let write = |values: &[T]| {
-        let mut bytes = Vec::new();
-        for value in values {
-            ready(lines::write(&mut bytes, value)).expect("writing to a Vec cannot fail");
-        }
-        bytes
+fn read_reply(stream: &mut Stream<'_>) -> io::Result<Option<Reply>> {
+    ready(lines::read_reply(stream, |tags| operations::all().find_map(|it| (it.replies)(tags))))
+}
+
+/// Parses every line of `bytes`. Returns `None` if there is no line or one is invalid.
+fn read_all<T>(bytes: &[u8], read: Read<T>) -> Option<Vec<T>> {
+    let mut stream = BufReader::with_capacity(PIECE_BYTES, bytes);
+    let mut all = Vec::new();
+    while let Some(value) = read(&mut stream).ok()? {
+        all.push(value);
+    }
+    (!all.is_empty()).then_some(all)
+}
+
+/// Returns whether `bytes` parses, and if so asserts that the values survive a write and a read unchanged.
+fn round_trips<T>(bytes: &[u8], read: Read<T>, write: fn(&mut Vec<u8>, &mut T)) -> bool {
+    let rewrite = |bytes: &[u8]| {
+        let mut written = Vec::new();
+        read_all(bytes, read)?.iter_mut().for_each(|value| write(&mut written, value));
+        Some(written)
     };
-    let once = write(&values);
-    let read = read_all::<T>(&once).expect("serialized lines must parse");
-    assert_eq!(once, write(&read), "the value must round-trip");
-    assert_eq!(format!("{values:?}"), format!("{read:?}"));
+
+    let Some(once) = rewrite(bytes) else { return false };
+    assert_eq!(rewrite(&once).expect("serialized lines must parse"), once);
+    true
 }
 
 /// Returns the output of a future that is immediately ready.

@@ -5,6 +5,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::definition::Definition;
 use crate::definition::volumes::SyncReplies;
 use crate::record::{App, View};
@@ -40,21 +42,38 @@ pub enum Loss {
     Containers,
 }
 
+/// What a failover can lose: `nothing`, `everything`, or else the cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum LossKind {
+    Nothing,
+    Everything,
+    MaxLag,
+    Copies,
+    Files,
+    Volume,
+    PartitionData,
+    Local,
+    Containers,
+    Zone,
+}
+
 impl Loss {
     /// Returns a stable name for scripts.
     #[must_use]
-    pub fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> LossKind {
         match self {
-            Loss::Nothing => "nothing",
-            Loss::Everything => "everything",
-            Loss::Partitions => "partition_data",
-            Loss::Lag(_) => "max_lag",
-            Loss::OneCopy(_) | Loss::OneCopyOfFiles | Loss::OneCopyOfVolumes => "copies",
-            Loss::UnsyncedVolumes(_) => "volume",
-            Loss::UnsyncedFiles(_) => "files",
-            Loss::Zone => "zone",
-            Loss::Local(_) => "local",
-            Loss::Containers => "containers",
+            Loss::Nothing => LossKind::Nothing,
+            Loss::Everything => LossKind::Everything,
+            Loss::Partitions => LossKind::PartitionData,
+            Loss::Lag(_) => LossKind::MaxLag,
+            Loss::OneCopy(_) | Loss::OneCopyOfFiles | Loss::OneCopyOfVolumes => LossKind::Copies,
+            Loss::UnsyncedVolumes(_) => LossKind::Volume,
+            Loss::UnsyncedFiles(_) => LossKind::Files,
+            Loss::Zone => LossKind::Zone,
+            Loss::Local(_) => LossKind::Local,
+            Loss::Containers => LossKind::Containers,
         }
     }
 }

@@ -7,7 +7,6 @@ pub(super) mod snapshot;
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -19,17 +18,15 @@ use quorate_backup::{Error, Location, Passphrase, Repository, Retention, Writer}
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use super::input;
-use super::output::{Output, Show};
+use super::output::Output;
 use super::signals::{listen_unless_ignored, next};
-use super::text::size;
 use progress::Progress;
-use quorate_control::backup::save::{Saver, defect};
+use quorate_control::backup::save::Saver;
 use quorate_control::backup::{failure, increments};
-use quorate_control::protocol::backup::{BackupAnswer, BackupRequest, CreatedDoc};
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::declaration::Request;
+use quorate_control::operations::backup::{Export, ExportWithSecrets, Record, Run, Status, report};
+use quorate_control::protocol::Failure;
 use quorate_control::session::Session;
-
-pub(super) use print::status_line;
 
 /// The environment variable that holds the passphrase itself.
 const PASSPHRASE: &str = "QUORATE_BACKUP_PASSPHRASE";
@@ -194,9 +191,9 @@ pub(super) async fn run(
     Err(Failure::failed(interrupted))
 }
 
-async fn ask(data: &Path, request: BackupRequest) -> Result<Session, Failure> {
+async fn ask(data: &Path, request: impl Into<Request>) -> Result<Session, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(Request::Backup { ask: request }).await?;
+    session.ask(request).await?;
     Ok(session)
 }
 
@@ -221,12 +218,12 @@ async fn create(
     check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
     act_as_scheduler(data, location, &mut session).await?;
-    let export =
-        if passphrase.is_some() { BackupRequest::ExportWithSecrets } else { BackupRequest::Export };
+    let export: Request =
+        if passphrase.is_some() { ExportWithSecrets.into() } else { Export.into() };
     let writer = Writer::create(location, passphrase, full).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
-    session.ask(Request::Backup { ask: export }).await?;
+    session.ask(export).await?;
     while let Some(reply) = session.next().await? {
         saver.take(reply).await?;
         let (label, done, total) = saver.progress();
@@ -235,7 +232,7 @@ async fn create(
     let created = saver.finish(false, keep).await?;
     drop(progress);
     if created.backup.complete {
-        let record = Request::Backup { ask: BackupRequest::Record((&created).into()) };
+        let record = Record((&created).into());
         // Best effort: the backup exists even if the node fails to record it.
         if session.ask(record).await.is_ok() {
             let _ = session.next().await;
@@ -266,29 +263,14 @@ async fn act_as_scheduler(
     {
         return quorate_control::session::act_as_owner(data);
     }
-    session.ask(Request::Backup { ask: BackupRequest::Status }).await?;
-    while let Some(reply) = session.next().await? {
-        if let Reply::Backup(BackupAnswer::Status(status)) = reply
-            && status.location == Some(location.to_string())
-        {
-            quorate_control::session::act_as_owner(data)?;
-        }
+    if session.call(Status).await?.location == Some(location.to_string()) {
+        quorate_control::session::act_as_owner(data)?;
     }
     Ok(())
 }
 
 async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failure> {
-    match ask(data, BackupRequest::Run).await?.next().await? {
-        Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
-        _ => Err(Failure::failed("the node sent an unexpected reply")),
-    }
-}
-
-fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
-    let defect = defect(&created);
-    output.reply(&Reply::Backup(BackupAnswer::Created(Box::new(created))))?;
-    output.end()?;
-    defect.map_or(Ok(()), |defect| Err(Failure::failed(defect)))
+    report(Session::open_soon(data, true).await?.call(Run).await?, output)
 }
 
 async fn verify(
@@ -334,33 +316,4 @@ async fn verify(
         ids.len()
     );
     Err(Failure::storage(message))
-}
-
-impl Show for BackupAnswer {
-    fn show(&self, output: &mut Output) -> io::Result<()> {
-        if let BackupAnswer::Snapshots { location, snapshots, damaged } = self {
-            writeln!(output, "{} in {location}", print::count(snapshots.len() as u64, "snapshot"))?;
-            snapshots.iter().try_for_each(|it| writeln!(output, "{}", print::summary(it)))?;
-            return damaged.iter().try_for_each(|id| writeln!(output, "{id}  DAMAGED"));
-        }
-        let BackupAnswer::Created(created) = self else { return Ok(()) };
-        let CreatedDoc { backup, location, encrypted, stored_bytes, deleted, .. } = &**created;
-        let encrypted = if *encrypted { ", encrypted" } else { "" };
-        writeln!(output, "backup {} in {location}", backup.id)?;
-        writeln!(output, "contents  {}", print::contents(backup))?;
-        writeln!(
-            output,
-            "size      {}; {} written{encrypted}",
-            size(backup.bytes),
-            size(*stored_bytes)
-        )?;
-        if !deleted.is_empty() {
-            writeln!(output, "deleted   {}", deleted.join(", "))?;
-        }
-        if !backup.left_out.is_empty() {
-            writeln!(output, "left out  {}", backup.left_out.join("; "))?;
-        }
-        backup.notes.iter().try_for_each(|note| writeln!(output, "note      {note}"))?;
-        backup.missing.iter().try_for_each(|what| writeln!(output, "MISSING   {what}"))
-    }
 }

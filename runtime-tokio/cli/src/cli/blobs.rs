@@ -5,8 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_control::blob_stream::pieces_of;
-use quorate_control::protocol::cluster::{Answer, ClusterRequest, ReadDoc};
-use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc};
+use quorate_control::declaration::{Operation, Request};
+use quorate_control::operations::keys::{Get, GetLong, Put};
+use quorate_control::operations::registry;
+use quorate_control::protocol::cluster::ReadDoc;
+use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, Reply, ValueDoc};
 use quorate_control::session::Session;
 use quorate_core::entry::MAX_BODY_BYTES;
 use quorate_core::reference::Reference;
@@ -16,8 +19,8 @@ use tokio::time::timeout;
 use super::output::Output;
 use super::request::{ask, show};
 
-/// Timeout for checking whether a key that `get` did not find is in the registry, in milliseconds.
-const REGISTRY_HINT_TIMEOUT_MS: u64 = 50;
+/// Timeout for checking whether a key that `get` did not find is in the registry.
+const REGISTRY_HINT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// An inclusive byte range of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,13 +59,13 @@ pub(super) async fn put(data: &Path, key: Blob, output: &mut Output) -> Result<(
     let read = sys::stdin().take(MAX_BODY_BYTES as u64 + 1).read_to_end(&mut start);
     read.map_err(|error| Failure::failed(format!("standard input: {error}")))?;
     if start.len() <= MAX_BODY_BYTES {
-        return ask(data, Request::Put { key, value: Blob(start) }, output).await;
+        return ask(data, Put { key, value: Blob(start) }, output).await;
     }
     let mut session = Session::open_soon(data, false).await?;
     let mut pieces = pieces_of(Cursor::new(start).chain(sys::stdin()));
     let put = session.put_long(key, &mut pieces).await;
     let result = match put {
-        Ok(written) => output.reply(&written).and_then(|_| output.end()),
+        Ok(written) => output.print(written).and_then(|_| output.end()),
         Err(failure) => Err(failure.of_a_change()),
     };
     let closed = session.close().await;
@@ -88,24 +91,18 @@ async fn print(
     part: Option<ByteRange>,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let request = Request::Get { key: key.clone() };
-    output.begin(&request);
-    session.ask(request).await?;
-    let mut found = None;
-    loop {
-        match session.next().await {
-            Ok(Some(reply)) => found = Some(reply),
-            Ok(None) => break,
-            Err(mut failure) => {
-                if failure.code == Code::NotFound && is_in_registry(session, key).await {
-                    failure.message +=
-                        "; the cluster's registry has this key: use `quorate reg get`";
-                }
-                return Err(failure);
+    let get = Get { key: key.clone() };
+    output.begin(get.output());
+    let mut item = match session.call(get).await {
+        Ok(item) => item,
+        Err(mut failure) => {
+            if failure.code == Code::NotFound && is_in_registry(session, key).await {
+                failure.message += "; the cluster's registry has this key: use `quorate reg get`";
             }
+            return Err(failure);
         }
-    }
-    let Some(Reply::Item(mut item)) = found else { return output.end() };
+    };
+
     let (from, to) = part.map_or((0, None), |part| (part.first, part.end()));
     let reference = match &item.value {
         ValueDoc::Register(value) => Reference::read(&value.0).map(|it| (value.clone(), it.bytes)),
@@ -113,12 +110,13 @@ async fn print(
     };
     if let Some((reference, bytes)) = reference.filter(|_| !output.is_json()) {
         check_range_start(from, bytes)?;
-        return show(session, Request::GetLong { reference, from, to }, None, output).await;
+        return show(session, GetLong { reference, from, to }.into(), None, output).await;
     }
+
     if part.is_some() {
         apply_range(&mut item, from, to)?;
     }
-    output.reply(&Reply::Item(item))?;
+    output.print(item)?;
     output.end()
 }
 
@@ -130,17 +128,14 @@ async fn is_in_registry(session: &mut Session, key: Blob) -> bool {
     if !matches!(session, Session::Remote(_)) {
         return false;
     }
-    let timeout_ms = REGISTRY_HINT_TIMEOUT_MS;
-    let request = Request::Cluster {
-        timeout_ms,
-        ask: Box::new(ClusterRequest::Get { key, read: ReadDoc::Local }),
-    };
+
+    let get = registry::Get { key, read: ReadDoc::Local };
     let lookup = async {
-        session.ask(request).await.ok()?;
+        session.ask(Request::within(REGISTRY_HINT_TIMEOUT, get)).await.ok()?;
         session.next().await.ok()?
     };
-    let reply = timeout(Duration::from_millis(timeout_ms), lookup).await;
-    matches!(reply, Ok(Some(Reply::Cluster(Answer::Item(_)))))
+    let reply = timeout(REGISTRY_HINT_TIMEOUT, lookup).await;
+    matches!(reply, Ok(Some(Reply::Document(_))))
 }
 
 /// Reduces the item's value to the byte range `from..to`.

@@ -8,7 +8,8 @@ use clap::Subcommand;
 use super::destination::{Destination, Readers, holds_other_data};
 use super::output::Output;
 use quorate_control::date::now_ms;
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::operations::node::Capture;
+use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
 
 /// How every capsule begins.
@@ -59,10 +60,10 @@ async fn save(path: &Path, session: &mut Session) -> Result<Option<usize>, Failu
             format!("{} exists and is not a capsule: choose another name", path.display());
         return Err(Failure::refused(message));
     }
-    session.ask(Request::Capture).await?;
+    session.ask(Capture).await?;
     let mut bytes = 0;
     while let Some(reply) = session.next().await? {
-        if let Reply::Piece { piece, .. } = reply {
+        if let Reply::Piece(piece) = reply {
             file.write_all(&piece).map_err(cannot)?;
             bytes += piece.len();
         }

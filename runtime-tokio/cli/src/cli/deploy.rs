@@ -3,7 +3,6 @@
 pub(super) mod directory;
 pub(super) mod env;
 mod origin;
-pub(super) mod print;
 mod questions;
 mod stack;
 
@@ -11,7 +10,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_control::protocol::app::{AppAnswer, AppRequest};
+use quorate_control::client::definition;
+use quorate_control::declaration::Request;
+use quorate_control::operations::app::Status;
+use quorate_control::operations::deploy::{self, Apply, AwaitDeploy, History};
+use quorate_control::operations::mesh::load_aliases;
+use quorate_control::protocol::app::AppDoc;
+use quorate_control::protocol::deploy::DeployDoc;
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::definition::Definition;
@@ -19,13 +24,11 @@ use quorate_core::apps::values::Name;
 use tokio::time::{Instant, sleep};
 
 use super::app::artifact::Packed;
-use super::app::print::plain;
-use super::app::{file, wrap_request};
 use super::app_requests::definition_of;
 use super::output::{Output, note};
 use super::remote::{images, link};
-use super::request::{ask, load_aliases};
-use super::text::utc;
+use super::request::ask;
+use super::text::{plain, utc};
 
 /// How long to wait for the node or the cluster to answer again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,7 +66,7 @@ async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure>
 /// Reads the definition at `path`, and gives the node its image and artifact. Also returns the number of the
 /// latest deploy from before that, since a later command may deploy a later version meanwhile.
 async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Definition, u64), Failure> {
-    let definition = file::read(path)?;
+    let definition = definition::read(path)?;
     let latest = latest_number(data, &definition.name).await?;
 
     send_image(data, &definition).await?;
@@ -83,7 +86,7 @@ async fn submit_definition(
     let (definition, latest) = prepare(data, path, dry_run).await?;
 
     loop {
-        let request = AppRequest::Deploy {
+        let request = deploy::Deploy {
             definition: Box::new(definition.clone()),
             without: without.clone(),
             origin: origin.clone(),
@@ -134,16 +137,16 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
 /// Sends the request for a deploy. Returns its number, unless there is nothing to follow.
 async fn submit(
     data: &Path,
-    request: AppRequest,
+    request: impl Into<Request>,
     out: &mut Output,
 ) -> Result<Option<u64>, Failure> {
     let mut number = None;
-    let note_number = |answer: &AppAnswer| {
-        if let AppAnswer::Deploy(deploy) = answer {
+    let note_number = |reply: &Reply| {
+        if let Some(deploy) = reply.get::<DeployDoc>() {
             number = Some(deploy.number);
         }
     };
-    stream(data, request, note_number, out).await.map(|()| number)
+    stream(data, request.into(), note_number, out).await.map(|()| number)
 }
 
 pub(super) async fn apply(
@@ -155,17 +158,19 @@ pub(super) async fn apply(
 ) -> Result<(), Failure> {
     let (definition, latest) = prepare(data, path, false).await?;
     let name = &definition.name;
+    // Only an upload or a question gives another deploy the time to come first. A node of 0.3.0 refuses the field.
+    let has_upload =
+        definition.artifact.is_some() || definition.image.is_some() && link::current().is_some();
+    let mut expected = has_upload.then_some(latest);
 
     loop {
-        let request = AppRequest::Apply {
-            definition: Box::new(definition.clone()),
-            without: without.clone(),
-            expected: Some(latest),
-        };
-        match ask(data, wrap_request(request), out).await {
+        let request =
+            Apply { definition: Box::new(definition.clone()), without: without.clone(), expected };
+        match ask(data, request, out).await {
             Ok(()) => break,
             Err(refusal) => without.extend(questions::answer_without(refusal, out)?),
         }
+        expected = Some(latest);
     }
     if !waits {
         return Ok(());
@@ -179,25 +184,21 @@ pub(super) async fn apply(
 /// Sends a request that replaces an application's definition, and with `waits` follows the result.
 pub(super) async fn change(
     data: &Path,
-    (name, request): (&Name, AppRequest),
+    (name, request): (&Name, Request),
     waits: bool,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    ask(data, wrap_request(request), out).await?;
+    ask(data, request, out).await?;
     if waits { follow(data, name, None, out).await } else { Ok(()) }
 }
 
 /// Returns the number of the application's latest deploy, or 0.
 async fn latest_number(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    let history =
-        session.last_reply(wrap_request(AppRequest::History { name: name.clone() })).await;
-    let number = match history {
-        Ok(Some(Reply::App(AppAnswer::History { deploys, .. }))) => {
-            deploys.first().map(|it| it.number)
-        }
+    let number = match session.call(History { name: name.clone() }).await {
+        Ok(history) => history.deploys.first().map(|it| it.number),
         Err(failure) if failure.code != Code::NotFound => return Err(failure),
-        _ => None,
+        Err(_) => None,
     };
     session.close().await?;
     Ok(number.unwrap_or(0))
@@ -206,21 +207,19 @@ async fn latest_number(data: &Path, name: &Name) -> Result<u64, Failure> {
 /// Sends a request, and prints each reply as it arrives.
 async fn stream(
     data: &Path,
-    request: AppRequest,
-    mut inspect: impl FnMut(&AppAnswer),
+    request: Request,
+    mut inspect: impl FnMut(&Reply),
     out: &mut Output,
 ) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
     if !out.is_json() {
         load_aliases(&mut session).await?;
     }
-    session.ask(wrap_request(request)).await?;
+    session.ask(request.clone()).await?;
     while let Some(reply) = session.next().await? {
-        if let Reply::App(answer) = &reply {
-            inspect(answer);
-        }
+        inspect(&reply);
         // The exit code must be right even if standard output is closed.
-        out.reply(&reply)?;
+        request.print(reply, out)?;
         out.finish()?;
     }
     session.close().await
@@ -235,7 +234,7 @@ async fn follow(
 ) -> Result<(), Failure> {
     let mut silent_since = None;
     loop {
-        let request = AppRequest::AwaitDeploy { name: name.clone(), number };
+        let request = AwaitDeploy { name: name.clone(), number }.into();
         let Err(failure) = stream(data, request, |_| silent_since = None, out).await else {
             return Ok(());
         };
@@ -265,11 +264,10 @@ fn print_last_lines(failure: &Failure, out: &Output) {
 /// Returns when the application's latest release command began.
 pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    let status =
-        session.last_reply(wrap_request(AppRequest::Status { name: Some(name.clone()) })).await?;
+    let status = session.last::<AppDoc>(Status { name: Some(name.clone()) }).await?;
     session.close().await?;
     match status {
-        Some(Reply::App(AppAnswer::App(app))) if let Some(at_ms) = app.deployment.release_ms => {
+        Some(app) if let Some(at_ms) = app.deployment.release_ms => {
             let Some(first_ms) = app.deployment.failed_release_ms else { return Ok(at_ms) };
             let message = format!(
                 "an earlier release of `{name}` has failed or was rolled back. Use --at '{}' for the data from \
@@ -281,5 +279,21 @@ pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failur
             Err(Failure::refused(message))
         }
         _ => Err(Failure::not_found(format!("`{name}` has not run a `release` command: use --at"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_definition_in_the_help_parses() {
+        let help = crate::cli::app::APPLY_HELP;
+        let lines: Vec<&str> = help.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for lines in [&lines[..2], &lines[..]] {
+            std::fs::write(&file, lines.join("\n")).unwrap();
+            definition::read(file.path()).unwrap();
+        }
     }
 }

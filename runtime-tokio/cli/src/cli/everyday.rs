@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Subcommand};
+use quorate_control::operations::app::Restore;
+use quorate_control::operations::deploy::{Rollback, RollbackTo};
+use quorate_control::operations::program::{AccessLog, DEFAULT_LINES, JobLogs, Logs, StackService};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppRequest;
 use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_core::apps::values::Name;
 
@@ -36,7 +38,7 @@ pub(super) enum EverydayCommand {
         #[arg(long)]
         times: bool,
         /// Number of most recent lines to print
-        #[arg(long, value_name = "N", default_value_t = 200)]
+        #[arg(long, value_name = "N", default_value_t = DEFAULT_LINES)]
         lines: u64,
         /// Keep printing new output, even after the application moves to another node
         #[arg(long, short)]
@@ -99,14 +101,13 @@ pub(super) async fn run(
             }
             let name = application(data, name).await?;
             match (job, service) {
-                _ if access => AppRequest::AccessLog { name, lines, node, follow },
-                (Some(job), _) => AppRequest::JobLogs { name, job, lines, node },
-                (None, Some(service)) => AppRequest::Service {
-                    name,
-                    service,
-                    ask: StackServiceRequest::Logs { lines, node, follow },
-                },
-                (None, None) => AppRequest::Logs { name, lines, node, follow },
+                _ if access => AccessLog { name, lines, node, follow }.into(),
+                (Some(job), _) => JobLogs { name, job, lines, node }.into(),
+                (None, Some(service)) => {
+                    let ask = StackServiceRequest::Logs { lines, node, follow };
+                    StackService { name, service, ask }.into()
+                }
+                (None, None) => Logs { name, lines, node, follow }.into(),
             }
         }
         EverydayCommand::Exec(it) => {
@@ -116,8 +117,8 @@ pub(super) async fn run(
         EverydayCommand::Rollback { name, number, wait } => {
             let (name, number) = rollback_target(data, name, number).await?;
             let request = match number {
-                Some(number) => AppRequest::RollbackTo { name: name.clone(), number },
-                None => AppRequest::Rollback { name: name.clone() },
+                Some(number) => RollbackTo { name: name.clone(), number }.into(),
+                None => Rollback { name: name.clone() }.into(),
             };
             return deploy::change(data, (&name, request), wait, out).await.map(success);
         }
@@ -126,7 +127,7 @@ pub(super) async fn run(
             let at =
                 if before_release { Some(deploy::release_time(data, &name).await?) } else { at };
             let from = from.map(absolute).transpose()?;
-            AppRequest::Restore { name, database, at_ms: at, from, yes }
+            Restore { name, database, at_ms: at, from, yes }.into()
         }
     };
     ask_app(data, request, out).await.map(success)

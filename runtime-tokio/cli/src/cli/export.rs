@@ -5,9 +5,9 @@ use std::path::Path;
 
 use super::output::Output;
 use quorate_control::backup::half_restored;
-use quorate_control::protocol::{
-    Blob, Code, Failure, ItemDoc, MAX_LINE_BYTES, Reply, Request, ValueDoc,
-};
+use quorate_control::operations::keys::{Get, GetLong, List};
+use quorate_control::operations::node::Status;
+use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, MAX_LINE_BYTES, Reply, ValueDoc};
 use quorate_control::session::Session;
 use quorate_core::reference::Reference;
 use quorate_rows::{MAX_VALUE_BYTES, count_references};
@@ -29,16 +29,14 @@ pub(super) async fn run(data: &Path, prefix: Blob) -> Result<(), Failure> {
 /// Prints the list. A restore may begin or end meanwhile, so its mark is read before and after.
 async fn print(session: &mut Session, prefix: Blob, output: &mut Output) -> Result<(), Failure> {
     let before = check_not_restoring(session).await;
-    let list =
-        Request::List { prefix, from: None, to: None, limit: None, lines: true, plain: false };
-    session.ask(list).await?;
+    session.ask(List { prefix, lines: true, ..List::default() }).await?;
 
     // A session answers one request at a time, so the blobs are read after the list.
     let mut blobs = Vec::new();
     let listed = loop {
         match session.next().await {
-            Ok(Some(Reply::Lines { text, .. })) => {
-                if !output.reply(&Reply::lines(take_blobs(text, &mut blobs)))? {
+            Ok(Some(Reply::Lines(text))) => {
+                if !output.bytes(&take_blobs(text, &mut blobs))? {
                     return before;
                 }
             }
@@ -86,16 +84,16 @@ async fn print_blobs(
     let mut first = None;
     let mut missing = 0_u64;
     for (item, reference) in blobs {
-        let reply = match line_with_blob(session, &item, &reference).await {
-            Ok(line) => Reply::lines(line),
+        let is_open = match line_with_blob(session, &item, &reference).await {
+            Ok(line) => output.bytes(&line)?,
             Err(failure) if failure.is_unanswered() => return Err(failure),
             Err(failure) => {
                 missing += 1;
                 first = first.or(Some((item.key.clone(), failure)));
-                Reply::Item(item)
+                output.print(item)?
             }
         };
-        if !output.reply(&reply)? {
+        if !is_open {
             return Ok(());
         }
     }
@@ -126,10 +124,10 @@ async fn line_with_blob(
     }
 
     let text = Blob(reference.text().into_bytes());
-    session.ask(Request::GetLong { reference: text, from: 0, to: None }).await?;
+    session.ask(GetLong { reference: text, from: 0, to: None }).await?;
     let mut value = Vec::new();
     while let Some(reply) = session.next().await? {
-        if let Reply::Piece { piece, .. } = reply {
+        if let Reply::Piece(piece) = reply {
             value.extend_from_slice(&piece);
         }
     }
@@ -137,14 +135,15 @@ async fn line_with_blob(
         return Err(Failure::failed("the node sent only a part of it: see `quorate doctor`"));
     }
 
-    let whole = Reply::Item(ItemDoc { value: ValueDoc::Register(Blob(value)), ..item.clone() });
-    let document = whole.document().map_err(|error| Failure::failed(error.to_string()))?;
+    let whole = ItemDoc { value: ValueDoc::Register(Blob(value)), ..item.clone() };
+    let document =
+        serde_json::to_value(whole).map_err(|error| Failure::failed(error.to_string()))?;
     let line = format!("{document}\n").into_bytes();
     if line.len() > MAX_LINE_BYTES { Err(too_large()) } else { Ok(line) }
 }
 
 async fn check_not_restoring(session: &mut Session) -> Result<(), Failure> {
-    match session.last_reply(Request::Get { key: half_restored::KEY.as_bytes().into() }).await {
+    match session.call(Get { key: half_restored::KEY.as_bytes().into() }).await {
         Err(failure) if failure.code == Code::NotFound => Ok(()),
         Err(failure) => Err(failure),
         Ok(_) => {
@@ -155,18 +154,14 @@ async fn check_not_restoring(session: &mut Session) -> Result<(), Failure> {
 
 /// Checks whether the whole store is readable. The inner error describes the missing part.
 async fn check_complete(session: &mut Session) -> Result<Result<(), Failure>, Failure> {
-    let mut whole = Ok(());
-    session.ask(Request::Status { quick: true }).await?;
-    while let Some(reply) = session.next().await? {
-        let Reply::Status(status) = reply else { continue };
-        let (damaged, waiting) = (status.corrupted, status.orphans.waiting);
-        if damaged > 0 && (waiting > 0 || status.suspect) {
-            let message = format!(
-                "the export is incomplete: {damaged} records of the log are damaged, and \
-                 {waiting} intact entries depend on them; see `quorate doctor`"
-            );
-            whole = Err(Failure::storage(message));
-        }
+    let status = session.call(Status { quick: true }).await?;
+    let (damaged, waiting) = (status.corrupted, status.orphans.waiting);
+    if damaged > 0 && (waiting > 0 || status.suspect) {
+        let message = format!(
+            "the export is incomplete: {damaged} records of the log are damaged, and \
+             {waiting} intact entries depend on them; see `quorate doctor`"
+        );
+        return Ok(Err(Failure::storage(message)));
     }
-    Ok(whole)
+    Ok(Ok(()))
 }

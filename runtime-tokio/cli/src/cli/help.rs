@@ -4,13 +4,14 @@
 //! `quorate --help` lists what someone who deploys a stack needs, and `quorate help all` everything. No
 //! command is hidden in clap's sense, so completion and suggestions know them all.
 //!
-//! To add a command, put it in [`OTHER_GROUPS`] if it is a top-level one, and give it a section in
-//! `help/examples.txt`. The tests check both.
+//! To add a command, put it in [`OTHER_GROUPS`] if it is a top-level one, and, unless an operation
+//! declares it, give it a section in `help/examples.txt`. The tests check both.
 
 use std::ffi::OsString;
 
+use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, FromArgMatches};
+use quorate_control::operations;
 
 use super::args::Cli;
 
@@ -82,7 +83,7 @@ const GUESSES: &[(&[&str], &str)] = &[
     (&["version"], "`quorate --version` prints it"),
 ];
 
-/// The examples of all commands, in sections separated by blank lines.
+/// The examples of the groups, and of the commands that no operation declares, in sections separated by blank lines.
 ///
 /// A section starts with the command's path in brackets, such as `[app logs]`, or `[]` for the top
 /// level. Its other lines are shown verbatim: `#` starts a comment, and `\` continues a line.
@@ -105,7 +106,7 @@ pub(super) fn parse(build: impl Fn() -> Command, args: &[OsString]) -> Result<Cl
         }
         result => result?,
     };
-    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut build()))
+    Cli::from_matches(&matches).map_err(|error| error.format(&mut build()))
 }
 
 /// Returns what to use instead of a command that does not exist, if it is a common guess.
@@ -143,7 +144,7 @@ fn documented(root: Command, listing: Listing) -> Command {
          {header}Commands:{header:#}\n{commands}\n\
          {header}Global options:{header:#}\n{{options}}{{after-help}}"
     );
-    with_examples(root, "").help_template(template)
+    with_examples(root, "", &Vec::from_iter(sections())).help_template(template)
 }
 
 /// Renders the top-level commands under their headings, ending with a newline.
@@ -185,12 +186,12 @@ fn wrap(text: &str, indent: usize) -> String {
 }
 
 /// Appends the examples to the help of `command`, whose path is `path`, and of its subcommands.
-fn with_examples(command: Command, path: &str) -> Command {
+fn with_examples(command: Command, path: &str, all: &[(&str, String)]) -> Command {
     let command = command.mut_subcommands(|subcommand| {
         let path = subpath(path, &subcommand);
-        with_examples(subcommand, &path)
+        with_examples(subcommand, &path, all)
     });
-    let Some((_, examples)) = sections().find(|(section, _)| *section == path) else {
+    let Some((_, examples)) = all.iter().find(|(section, _)| *section == path) else {
         return command;
     };
     let header = *command.get_styles().get_header();
@@ -204,16 +205,17 @@ fn subpath(parent: &str, subcommand: &Command) -> String {
     format!("{parent} {}", subcommand.get_name()).trim_start().to_owned()
 }
 
-/// Returns the command path and the text of each section of [`EXAMPLES`].
-fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
-    EXAMPLES.split("\n\n").filter_map(|section| section.strip_prefix('[')?.split_once("]\n"))
+/// Returns each command's path and examples.
+fn sections() -> impl Iterator<Item = (&'static str, String)> {
+    let listed = EXAMPLES.split("\n\n").filter_map(|it| it.strip_prefix('[')?.split_once("]\n"));
+    let declared = operations::commands().map(|it| (it.path, it.examples.join("\n")));
+    listed.map(|(path, text)| (path, text.to_owned())).chain(declared)
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
+    use crate::cli::args;
     use crate::cli::quoting::split;
 
     fn visible(parent: &Command) -> impl Iterator<Item = &Command> {
@@ -234,7 +236,7 @@ mod tests {
         let args: Vec<OsString> =
             format!("quorate {args}").split_whitespace().map(OsString::from).collect();
         // A `QUORATE_DATA` in the environment would count as an argument.
-        let command = || Cli::command().mut_arg("data", |data| data.env(None::<&'static str>));
+        let command = || args::command().mut_arg("data", |data| data.env(None::<&'static str>));
         parse(command, &args).unwrap_err().to_string()
     }
 
@@ -243,7 +245,7 @@ mod tests {
         let words = split(example).unwrap();
         assert_eq!(words[0], "quorate", "{example}");
         let args = words.iter().take_while(|word| !matches!(word.as_str(), "<" | ">" | "|"));
-        let parsed = Cli::command().try_get_matches_from(args);
+        let parsed = args::command().try_get_matches_from(args);
         let matches = parsed.unwrap_or_else(|error| panic!("{example}\n{error}"));
         let mut path = Vec::new();
         let mut current = &matches;
@@ -256,14 +258,14 @@ mod tests {
 
     #[test]
     fn every_command_has_examples_and_every_section_has_a_command() {
-        let root = documented(Cli::command(), Listing::All);
+        let root = documented(args::command(), Listing::All);
         let commands = tree(&root, "");
         for (path, command) in &commands {
             let count = sections().filter(|(section, _)| *section == path.as_str()).count();
-            assert_eq!(count, 1, "help/examples.txt needs one section [{path}]");
+            assert_eq!(count, 1, "`{path}` needs its examples once");
             assert!(command.get_after_help().unwrap().to_string().contains("Examples:\n"));
         }
-        assert_eq!(EXAMPLES.split("\n\n").count(), commands.len(), "a section has no command");
+        assert_eq!(sections().count(), commands.len(), "a section has no command");
     }
 
     #[test]
@@ -279,7 +281,7 @@ mod tests {
 
     #[test]
     fn every_command_and_argument_has_a_description() {
-        let root = Cli::command();
+        let root = args::command();
         for (path, command) in tree(&root, "") {
             assert!(command.get_about().is_some(), "`{path}` has no description");
             for arg in command.get_arguments() {
@@ -290,7 +292,7 @@ mod tests {
 
     #[test]
     fn every_top_level_command_is_in_exactly_one_group() {
-        let root = Cli::command();
+        let root = args::command();
         let text = help("help all");
         let (_, list) = text.split_once("\nCommands:\n").unwrap();
         let (list, _) = list.split_once("\n\n").unwrap();
@@ -319,7 +321,7 @@ mod tests {
 
     #[test]
     fn tables_and_examples_are_narrow_enough_not_to_wrap() {
-        let root = documented(Cli::command(), Listing::All);
+        let root = documented(args::command(), Listing::All);
         for (path, command) in tree(&root, "") {
             let text = command.get_after_help().map_or_default(ToString::to_string);
             for line in text.lines().filter(|line| line.starts_with(' ')) {

@@ -11,7 +11,8 @@ use quorate_rows::{Batch, End, Rows, Wanted, rows};
 use super::input::open;
 use super::output::{Output, note, print_failure};
 use super::progress::bar;
-use quorate_control::protocol::{Code, Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
+use quorate_control::operations::keys::ImportPage;
+use quorate_control::protocol::{Code, Failure, IMPORTED, ImportedDoc, RefusedDoc};
 use quorate_control::session::Session;
 
 /// The arguments of `quorate import`.
@@ -65,7 +66,7 @@ pub(super) async fn run(data: &Path, import: Import, output: &mut Output) -> Res
     importer.bar.finish_and_clear();
     importer.done.repeated = importer.batch.repeated();
     let closed = importer.session.close().await;
-    output.reply(&Reply::Imported(importer.done))?;
+    output.print(importer.done)?;
     output.end()?;
     if result.is_ok() || keep_going {
         rows.notes().iter().for_each(|warning| note(warning));
@@ -135,17 +136,17 @@ impl Importer {
         };
         let (dry_run, keep_going) = (self.done.dry_run, self.keep_going);
         let (bytes, page) = (page.len(), Bytes::from(page));
-        let request = Request::ImportPage { bytes, page, dry_run, keep_going };
+        let request = ImportPage { bytes, page, dry_run, keep_going };
         self.session.ask(request).await.map_err(name)?;
         let mut refused: Vec<RefusedDoc> = Vec::new();
         loop {
             match self.session.next().await {
-                Ok(Some(Reply::Imported(some))) => {
+                Ok(Some(reply)) => {
+                    let Some(some) = reply.take::<ImportedDoc>() else { continue };
                     self.done.entries += some.entries;
                     self.done.unchanged += some.unchanged;
                     refused.extend(some.refused);
                 }
-                Ok(Some(_)) => {}
                 Ok(None) => break,
                 // This failure only summarizes the rejected rows, which are reported individually.
                 Err(failure) if !refused.is_empty() && !failure.unanswered => break,

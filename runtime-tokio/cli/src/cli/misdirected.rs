@@ -2,13 +2,15 @@
 //!
 //! A key may have the name of an application, so the command always runs first, and keeps its exit code.
 
-use std::ffi::OsStr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_control::protocol::cluster::{Answer, ClusterRequest, ReadDoc};
-use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
+use quorate_control::declaration::Request;
+use quorate_control::operations::keys::List;
+use quorate_control::operations::registry;
+use quorate_control::protocol::cluster::{KeyDoc, ReadDoc};
+use quorate_control::protocol::{Blob, Code, Failure, ItemDoc};
 use quorate_control::session::Session;
 use quorate_core::apps::record::APPS;
 use quorate_core::apps::values::Name;
@@ -17,8 +19,8 @@ use tokio::time::timeout;
 use super::args::Command;
 use super::output::note;
 
-/// Timeout for reading the node's own copy of the registry, in milliseconds.
-const READ_TIMEOUT_MS: u64 = 200;
+/// Timeout for reading the node's own copy of the registry.
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
 /// The longest delay that the advice is worth, including a connection over SSH.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,12 +39,18 @@ impl Suspect {
     pub(super) fn of(command: &Command) -> Option<Suspect> {
         let (word, subject, counterpart, is_prefix) = match command {
             Command::Get { key, .. } => (key.as_os_str(), "keys", "show", false),
-            Command::Heads { key } => (key.as_os_str(), "keys", "status", false),
-            Command::History { key, .. } => (key.as_os_str(), "keys", "history", false),
-            Command::Delete { key } => (key.as_os_str(), "keys", "remove", false),
-            Command::List { prefix, .. } => (prefix.as_deref()?, "keys", "status", true),
             Command::Export { prefix } => (prefix.as_deref()?, "keys", "export", true),
-            Command::Remove { node, .. } => (OsStr::new(node), "nodes", "remove", false),
+            Command::Declared(invocation) => {
+                let argument = |id| invocation.arguments.get_raw(id)?.next();
+                match invocation.info.path {
+                    "heads" => (argument("key")?, "keys", "status", false),
+                    "history" => (argument("key")?, "keys", "history", false),
+                    "delete" => (argument("key")?, "keys", "remove", false),
+                    "list" => (argument("prefix")?, "keys", "status", true),
+                    "remove" => (argument("node")?, "nodes", "remove", false),
+                    _ => return None,
+                }
+            }
             _ => return None,
         };
         Some(Suspect { name: word.to_str()?.parse().ok()?, subject, counterpart, is_prefix })
@@ -79,22 +87,14 @@ impl Suspect {
         let mut session = Session::open(data, true).await?;
         // A local read needs no quorum, which the commands for keys do not need either.
         let key = Blob(format!("{APPS}{}", self.name).into_bytes());
-        let ask = Box::new(ClusterRequest::Get { key, read: ReadDoc::Local });
-        let record =
-            session.last_reply(Request::Cluster { timeout_ms: READ_TIMEOUT_MS, ask }).await?;
-        let is_application = matches!(record, Some(Reply::Cluster(Answer::Item(_))));
+        let get = Request::within(READ_TIMEOUT, registry::Get { key, read: ReadDoc::Local });
+        let is_application = session.last::<KeyDoc>(get).await?.is_some();
         if !is_application || !self.is_prefix {
             return Ok(is_application);
         }
 
-        let first_key = Request::List {
-            prefix: Blob::from(self.name.as_str().as_bytes()),
-            from: None,
-            to: None,
-            limit: Some(1),
-            lines: false,
-            plain: false,
-        };
-        Ok(session.last_reply(first_key).await?.is_none())
+        let prefix = Blob::from(self.name.as_str().as_bytes());
+        let first_key = List { prefix, limit: Some(1), ..List::default() };
+        Ok(session.last::<ItemDoc>(first_key).await?.is_none())
     }
 }

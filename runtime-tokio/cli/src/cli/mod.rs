@@ -1,9 +1,8 @@
 //! The command-line interface: argument parsing, command execution and output formatting.
 //!
-//! The layers, from the bottom up: helpers that do not depend on any command ([`text`], [`terminal`],
-//! [`output`], [`input`], [`quoting`]); formatting of replies (`print`, here and in each subdirectory);
-//! [`mod@request`], which sends one request and prints its replies; one module per command, with its
-//! arguments; the list of all commands, which dispatches them ([`args`]); and this file.
+//! [`args`] lists the commands that are more than a request: those that start a node, use SSH, or move files. Each
+//! has a module here. The others are declared with their [operations](quorate_control::operations), and [`declared`]
+//! adds them.
 //!
 //! Most commands send one request to a node. A running node answers over its control socket. If
 //! no node is running, this process opens the data directory with a temporary node that has no
@@ -13,15 +12,14 @@ mod app;
 mod app_commands;
 mod app_requests;
 mod args;
-mod audit;
 mod backup;
-mod batch;
 mod blobs;
 mod bucket;
 mod cluster;
 mod completions;
 mod consent;
 mod debug;
+mod declared;
 mod deletion;
 mod demo;
 mod deploy;
@@ -29,27 +27,20 @@ mod destination;
 mod dev;
 mod discovery;
 mod etcd;
-mod events;
 mod everyday;
 mod export;
 mod global;
-mod health;
 mod help;
 mod import;
 mod ingress;
-mod input;
-mod join_token;
 mod key;
 mod log;
 mod mirror;
 mod misdirected;
 mod mount;
-mod output;
 mod own_files;
-mod print;
 mod progress;
 mod proof;
-mod quoting;
 mod reload;
 mod remote;
 mod request;
@@ -62,31 +53,25 @@ mod scrub;
 mod secondary;
 mod servers;
 mod service;
-mod services;
 mod settings;
 mod shell;
 mod signals;
 mod sim;
 mod snapshot;
-mod stops;
 mod store;
-mod terminal;
-mod text;
-mod token;
 mod traces;
 mod transfers;
 mod up;
-mod wording;
-mod zones;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
+use quorate_control::client::{input, output, prompt, quoting, terminal, text, wording};
+use quorate_control::declaration::StoreOption;
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_runtime_tokio::node::stores::{self, FIRST};
 
@@ -109,7 +94,7 @@ pub fn main() -> ExitCode {
         let helped = remote::helper::run(&words.iter().map(String::as_str).collect::<Vec<_>>());
         return helped.map_or_else(|failure| exit(&failure, false), |()| ExitCode::SUCCESS);
     }
-    let mut cli = match help::parse(Cli::command, &arguments()) {
+    let mut cli = match help::parse(args::command, &arguments()) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
@@ -202,7 +187,7 @@ fn run_and_restart(cli: &Cli) -> Result<ExitCode, Failure> {
 /// Runs a parsed command line in a simulated process, and returns its exit code.
 #[cfg(madsim)]
 pub async fn simulate(matches: clap::ArgMatches) -> u8 {
-    let cli: Cli = clap::FromArgMatches::from_arg_matches(&matches).expect("the line is valid");
+    let cli: Cli = Cli::from_matches(&matches).expect("the line is valid");
     let json = cli.global.json;
     let code = Box::pin(run(cli)).await.unwrap_or_else(|failure| exit(&failure, json));
     (0..=u8::MAX).find(|number| ExitCode::from(*number) == code).unwrap_or(u8::MAX)
@@ -211,7 +196,13 @@ pub async fn simulate(matches: clap::ArgMatches) -> u8 {
 /// Returns the description of all commands.
 #[cfg(madsim)]
 pub fn commands() -> clap::Command {
-    Cli::command()
+    args::command()
+}
+
+/// Returns the examples of the commands that operations declare.
+#[cfg(madsim)]
+pub fn examples() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
+    quorate_control::operations::commands().map(|command| (command.path, command.examples))
 }
 
 fn exit(failure: &Failure, json: bool) -> ExitCode {
@@ -279,7 +270,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Sim { args } => sim::run(&args, global.json).await,
         command => {
             let data = target_dir(&global, &command).await?;
-            let mut output = output_for(&global, &command);
+            let mut output = output_for(&global);
             let suspect = Suspect::of(&command).filter(|_| !global.json);
             let result = args::run(&data, &global, command, &mut output).await;
             match suspect {
@@ -290,16 +281,10 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     }
 }
 
-fn output_for(global: &Global, command: &Command) -> Output {
+fn output_for(global: &Global) -> Output {
     let mut output = Output::new(global.json);
     if global.in_shell {
         output.end_lines();
-    }
-    if command.wants_one_change() {
-        output.end_after_a_change();
-    }
-    if let Command::Doctor { strict: true, .. } = command {
-        output.set_strict();
     }
     output
 }
@@ -307,11 +292,10 @@ fn output_for(global: &Global, command: &Command) -> Output {
 /// Returns the directory that a command operates on: the node's data directory, or that of the
 /// secondary store selected by `--store`.
 async fn target_dir(global: &Global, command: &Command) -> Result<PathBuf, Failure> {
-    // These interpret `--store` themselves.
-    let names_its_own =
-        matches!(command, Command::Mirror(MirrorCommand::Status { .. }) | Command::Backup(_));
     match &global.store {
-        Some(name) if !names_its_own => store_dir(data_dir(global)?, name, command).await,
+        Some(name) if command.store_option() != StoreOption::Own => {
+            store_dir(data_dir(global)?, name, command).await
+        }
         _ => data_dir(global),
     }
 }
@@ -322,7 +306,7 @@ async fn store_dir(data: PathBuf, name: &str, command: &Command) -> Result<PathB
     if name == FIRST {
         return Ok(data);
     }
-    if !command.accepts_store_option() {
+    if command.store_option() == StoreOption::Refused {
         let message =
             "this command applies to the node or the whole mesh, not to one store: omit --store";
         return Err(Failure::usage(message));

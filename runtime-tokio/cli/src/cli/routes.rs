@@ -1,9 +1,9 @@
 //! Checks that every command that talks to a node has an HTTP operation. A command stands for its
 //! subcommands.
 
-use clap::{Command, CommandFactory, Subcommand};
+use clap::{Command, Subcommand};
 
-use super::args::Cli;
+use super::args;
 use super::everyday::EverydayCommand;
 
 /// The commands that start a node or a mount, or work on files, keys and backup locations without one.
@@ -32,5 +32,5 @@ fn without_route(parent: &Command, path: &str) -> Vec<String> {
 
 #[test]
 fn every_command_has_a_route() {
-    assert_eq!(without_route(&Cli::command(), ""), [""; 0]);
+    assert_eq!(without_route(&args::command(), ""), [""; 0]);
 }

@@ -1,12 +1,12 @@
 //! Decides on which machine a command runs: on this one, or on a server of a [context](super::remote).
 
+use quorate_control::declaration::Scope;
 use quorate_control::protocol::Failure;
 
 use super::app::volume::VolumeCommand;
 use super::app_commands::AppCommand;
 use super::args::Command;
 use super::backup::BackupCommand;
-use super::cluster::args::ClusterCommand;
 use super::global::Global;
 use super::key::KeyCommand;
 use super::mirror::MirrorCommand;
@@ -15,21 +15,9 @@ use super::remote::{contexts, link};
 use super::rollout::RolloutCommand;
 use super::store::StoreCommand;
 
-enum Scope {
-    /// It needs no node.
-    Anywhere,
-    /// It runs a node on this machine, so only a flag that names a server is a mistake.
-    ThisMachine,
-    /// It uses files in the node's data directory.
-    NodeFiles,
-    /// It changes one node, so that must not be whichever answers.
-    OneNode,
-    /// Any node can execute it.
-    AnyNode,
-}
-
 fn scope_of(command: &Command) -> Scope {
     match command {
+        Command::Declared(invocation) => invocation.scope(),
         Command::Completions { .. }
         | Command::Sim { .. }
         | Command::Context(_)
@@ -50,7 +38,6 @@ fn scope_of(command: &Command) -> Scope {
         Command::Init(_)
         | Command::Config { .. }
         | Command::Key(KeyCommand::Protect { .. })
-        | Command::Mirror(MirrorCommand::Backup { .. })
         | Command::Rollout(
             RolloutCommand::Sign(_)
             | RolloutCommand::Rollback(_)
@@ -58,16 +45,9 @@ fn scope_of(command: &Command) -> Scope {
             | RolloutCommand::Maintainers(_),
         ) => Scope::NodeFiles,
         Command::Id { .. }
-        | Command::Join { .. }
-        | Command::Remove { leave: true, .. }
-        | Command::Doctor { trust_disk: true, .. }
-        | Command::Key(KeyCommand::Rotate { .. })
         | Command::Store(StoreCommand::Snapshot(super::snapshot::SnapshotCommand::Load {
             ..
         }))
-        | Command::Cluster(
-            ClusterCommand::Init | ClusterCommand::Dissolve { .. } | ClusterCommand::Recover { .. },
-        )
         | Command::App(AppCommand::Volume(VolumeCommand::Import { from: None, .. })) => {
             Scope::OneNode
         }

@@ -1,16 +1,15 @@
 //! `quorate scrub`: has the running node verify and repair all of its files now.
 
-use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_control::operations::node::{Scrub, Status};
 use quorate_control::protocol::scrub::{DamageState, ScrubReportDoc};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
-use quorate_control::session::{Session, ended};
+use quorate_control::protocol::{Code, Failure};
+use quorate_control::session::Session;
 use tokio::time::{Instant, sleep};
 
-use super::output::{Output, Show};
-use super::text::size;
+use super::output::Output;
 
 /// How long a node may take to restart for a repair.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,7 +35,7 @@ pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure>
     }
     let left = report.damage.iter().filter(|it| it.state != DamageState::Repaired).count();
     let skipped = report.pass.skipped;
-    output.reply(&Reply::Scrub(Box::new(report)))?;
+    output.print(report)?;
     output.end()?;
     match (left, skipped) {
         (0, 0) => Ok(()),
@@ -56,8 +55,7 @@ async fn await_hung_disk(data: &Path) -> Failure {
         sleep(DISK_POLL).await;
         let ask = async {
             let mut session = Session::open_soon(data, true).await?;
-            session.ask(Request::Status { quick: true }).await?;
-            session.next().await
+            session.call(Status { quick: true }).await
         };
         // The pass reports any other failure.
         if let Err(failure @ Failure { code: Code::TimedOut, .. }) = ask.await {
@@ -68,23 +66,5 @@ async fn await_hung_disk(data: &Path) -> Failure {
 
 async fn request_pass(data: &Path, since_ms: Option<u64>) -> Result<ScrubReportDoc, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    match session.last_reply(Request::Scrub { since_ms }).await? {
-        Some(Reply::Scrub(report)) => Ok(*report),
-        _ => Err(ended()),
-    }
-}
-
-impl Show for ScrubReportDoc {
-    fn show(&self, output: &mut Output) -> io::Result<()> {
-        for damage in &self.damage {
-            writeln!(output, "{:<11}{}", damage.state.as_str(), damage.describe())?;
-        }
-        let result = match self.damage.len() {
-            0 if self.pass.skipped > 0 => "the pass is incomplete".to_owned(),
-            0 => "no damage".to_owned(),
-            1 => "1 damaged file".to_owned(),
-            count => format!("{count} damaged files"),
-        };
-        writeln!(output, "verified {}: {result}", size(self.pass.bytes))
-    }
+    session.call(Scrub { since_ms }).await
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::pin::Pin;
 use std::process::ExitCode;
 
-use clap::CommandFactory;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -14,7 +13,7 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
-use super::args::{Cli, Command, usage};
+use super::args::{self, Cli, Command, usage};
 use super::global::Global;
 use super::help;
 use super::output::{print_failure, print_line};
@@ -86,7 +85,7 @@ async fn run_line(line: &str, data: &Path, global: &Global, run: Run) -> Result<
     let words = std::iter::once("quorate".to_owned()).chain(split(line)?);
     let args: Vec<OsString> = words.map(OsString::from).collect();
     // Ignore `QUORATE_DATA`, so that commands default to the shell's own data directory.
-    let command = || Cli::command().mut_arg("data", |data| data.env(None::<&'static str>));
+    let command = || args::command().mut_arg("data", |data| data.env(None::<&'static str>));
     let mut cli = match help::parse(command, &args) {
         Ok(cli) => cli,
         Err(error) => {
@@ -129,7 +128,7 @@ struct CommandCompleter {
 
 impl CommandCompleter {
     fn new() -> CommandCompleter {
-        let command = Cli::command();
+        let command = args::command();
         let below = |command: &clap::Command| {
             command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect()
         };

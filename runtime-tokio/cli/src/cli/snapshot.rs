@@ -13,10 +13,13 @@ use quorate_runtime_tokio::net::frame::{MAX_FRAME_BYTES, seal};
 
 use super::destination::{Destination, Readers};
 use super::input::open;
-use super::output::{Output, Show};
+use super::output::Output;
 use super::progress::bar;
-use quorate_control::protocol::snapshot::{SnapshotAnswer, SnapshotRequest};
-use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
+use quorate_control::operations::store::{
+    SnapshotEnd, SnapshotLoad, SnapshotLoadedDoc, SnapshotPartDoc, SnapshotSave, SnapshotSavedDoc,
+    SnapshotTakenDoc,
+};
+use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_control::session::Session;
 
 /// The format marker in the first frame.
@@ -42,21 +45,26 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, false).await?;
-    let done = match &command {
-        SnapshotCommand::Save { file } => save(file, &mut session).await,
-        SnapshotCommand::Load { file } => load(file, &mut session).await.map(Some),
+    let closed = match &command {
+        SnapshotCommand::Save { file } => {
+            let saved = save(file, &mut session).await;
+            let closed = session.close().await;
+            saved?.map(|saved| output.print(saved)).transpose()?;
+            closed
+        }
+        SnapshotCommand::Load { file } => {
+            let loaded = load(file, &mut session).await;
+            let closed = session.close().await;
+            output.print(loaded?)?;
+            closed
+        }
     };
-    let closed = session.close().await;
-    if let Some(answer) = done? {
-        output.reply(&Reply::Snapshot(answer))?;
-        output.end()?;
-    }
-    closed
+    output.end().and(closed)
 }
 
 /// Writes the snapshot. Returns `None` if it went to stdout, where no summary may be printed.
-async fn save(path: &Path, session: &mut Session) -> Result<Option<SnapshotAnswer>, Failure> {
-    session.ask(Request::Snapshot { ask: SnapshotRequest::Save }).await?;
+async fn save(path: &Path, session: &mut Session) -> Result<Option<SnapshotSavedDoc>, Failure> {
+    session.ask(SnapshotSave).await?;
     let Some(mut reply) = session.next().await? else { return Err(no_answer()) };
     let cannot = |error: io::Error| io_failure(path, &error);
     let file = Destination::open(path, Readers::Nobody).map_err(cannot)?;
@@ -70,7 +78,7 @@ async fn save(path: &Path, session: &mut Session) -> Result<Option<SnapshotAnswe
     };
     put(FORMAT).map_err(cannot)?;
     loop {
-        if let Reply::Snapshot(SnapshotAnswer::Part { part, of }) = reply {
+        if let Some(SnapshotPartDoc { part, of }) = reply.take() {
             put(&part.0).map_err(cannot)?;
             entries = of;
         }
@@ -82,10 +90,10 @@ async fn save(path: &Path, session: &mut Session) -> Result<Option<SnapshotAnswe
     let file = file.into_inner().map_err(|error| cannot(error.into_error()))?;
     file.finish().map_err(cannot)?;
     let file = path.display().to_string();
-    Ok((!is_stdout).then_some(SnapshotAnswer::Saved { file, entries, bytes }))
+    Ok((!is_stdout).then_some(SnapshotSavedDoc { file, entries, bytes }))
 }
 
-async fn load(path: &Path, session: &mut Session) -> Result<SnapshotAnswer, Failure> {
+async fn load(path: &Path, session: &mut Session) -> Result<SnapshotLoadedDoc, Failure> {
     let (file, bytes) = open(path)?;
     let bar = bar(bytes);
     let mut file = BufReader::new(file);
@@ -99,13 +107,13 @@ async fn load(path: &Path, session: &mut Session) -> Result<SnapshotAnswer, Fail
     if loaded.is_err() && taken.is_some() {
         // End the load so that the node resumes syncing with its peers. The error is returned
         // below.
-        if session.ask(Request::Snapshot { ask: SnapshotRequest::End }).await.is_ok() {
+        if session.ask(SnapshotEnd).await.is_ok() {
             let _ = session.next().await;
         }
     }
     let entries = loaded?;
     bar.finish_and_clear();
-    Ok(SnapshotAnswer::Loaded { file: path.display().to_string(), entries })
+    Ok(SnapshotLoadedDoc { file: path.display().to_string(), entries })
 }
 
 /// Sends all frames to the node. Once the node has accepted the first, `taken` holds the number of
@@ -134,11 +142,10 @@ async fn load_parts(
             Err(error) => return Err(io_failure(path, &error)),
         };
         bar.inc(part.len() as u64);
-        let request = SnapshotRequest::Load { part: Blob(part) };
-        session.ask(Request::Snapshot { ask: request }).await?;
+        session.ask(SnapshotLoad { part: Blob(part) }).await?;
         while let Some(reply) = session.next().await.map_err(|why| named(path, why))? {
-            if let Reply::Snapshot(SnapshotAnswer::Taken { entries: here, of: all }) = reply {
-                *taken = Some((here, all));
+            if let Some(SnapshotTakenDoc { entries, of }) = reply.take() {
+                *taken = Some((entries, of));
             }
         }
     }
@@ -176,18 +183,4 @@ fn io_failure(path: &Path, error: &io::Error) -> Failure {
         _ => Code::Failed,
     };
     Failure::new(code, format!("{}: {error}", path.display()))
-}
-
-impl Show for SnapshotAnswer {
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        match self {
-            SnapshotAnswer::Saved { file, entries, bytes } => {
-                writeln!(out, "saved {entries} entries in {file}, {bytes} bytes")
-            }
-            SnapshotAnswer::Loaded { entries, .. } => {
-                writeln!(out, "loaded {entries} entries; later changes arrive as this node syncs")
-            }
-            SnapshotAnswer::Part { .. } | SnapshotAnswer::Taken { .. } => Ok(()),
-        }
-    }
 }

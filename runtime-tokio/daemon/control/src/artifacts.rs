@@ -8,8 +8,8 @@ use quorate_runtime_tokio::node::cluster::Read;
 use quorate_secrets::{Sealed, Value};
 
 use crate::failures::node_failure;
-use crate::handles::{NodeHandles, Replies, send};
-use crate::protocol::{Failure, Reply};
+use crate::handles::{NodeHandles, Replies};
+use crate::protocol::{Failure, Nothing};
 use crate::refusals;
 
 pub(crate) fn artifact_failure(handles: &NodeHandles, error: ArtifactError) -> Failure {
@@ -42,7 +42,7 @@ pub(crate) async fn upload(handles: &NodeHandles, artifact: Artifact) -> Result<
 pub(crate) async fn read(
     handles: &NodeHandles,
     artifact: &Artifact,
-    replies: &Replies,
+    replies: &Replies<Nothing>,
 ) -> Result<(), Failure> {
     let failed = |error| artifact_failure(handles, error);
     let found = ArtifactStore::new(&handles.node).find(artifact, Read::Linearizable).await;
@@ -58,7 +58,7 @@ pub(crate) async fn read(
 
     let mut reader = stored.read(key);
     while let Some(piece) = reader.next().await.map_err(failed)? {
-        send(replies, Reply::piece(piece)).await?;
+        replies.send_piece(piece).await?;
     }
     Ok(())
 }

@@ -26,11 +26,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::date::now_ms;
-use super::handles::{NodeHandles, Replies, blocking, send};
-use super::nodes::resolve;
-use super::protocol::audit::{AuditQuery, AuditRecord};
+use super::handles::NodeHandles;
+use super::protocol::audit::AuditRecord;
 use super::protocol::properties::Audit;
-use super::protocol::{CheckDoc, Failure, Reply};
+use super::protocol::{CheckDoc, Failure};
 use files::Files;
 pub use replication::serve;
 
@@ -320,34 +319,6 @@ pub fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure
             "audit: failed"
         ),
     }
-}
-
-/// Sends the records that match, oldest first.
-pub(super) async fn answer(
-    handles: &NodeHandles,
-    mut query: AuditQuery,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    if let Some(node) = &mut query.node {
-        match resolve(&handles.node, node).await {
-            Ok(id) => *node = id.to_string(),
-            // A node of a restored backup is not a member.
-            Err(_) if node.bytes().all(|byte| byte.is_ascii_hexdigit()) => {}
-            Err(failure) => return Err(failure),
-        }
-    }
-    let (files, query) = (Files::of(&handles.data), Arc::new(query));
-    let failed =
-        |error: std::io::Error| Failure::storage(format!("cannot read the audit log: {error}"));
-    let (of, selected) = (files.clone(), Arc::clone(&query));
-    for (day, positions) in blocking(move || of.plan(&selected)).await.map_err(failed)? {
-        let (of, selected) = (files.clone(), Arc::clone(&query));
-        let records = blocking(move || of.select(day, &selected)).await.map_err(failed)?;
-        for record in records.into_iter().take(positions.end).skip(positions.start) {
-            send(replies, Reply::Audit(Box::new(record))).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns the size of this node's copy of the audit log, in bytes.

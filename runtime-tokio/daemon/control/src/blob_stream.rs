@@ -1,15 +1,14 @@
-//! Streams blobs over the control socket. A blob is too large for one line, so it follows its
-//! request or reply in pieces.
+//! Uploads blobs over the control socket. A blob is too large for one line, so it follows its
+//! request in pieces.
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use quorate_app_host::secrets::artifacts::{Artifact, Writer};
 use quorate_core::entry::Link;
+use quorate_core::store::Change;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::blobs::Upload;
-use quorate_runtime_tokio::node::content::Reference;
-use quorate_runtime_tokio::node::read::{Item, Value};
 use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -17,10 +16,11 @@ use tokio::task::spawn_blocking;
 
 use super::artifacts::{self, artifact_failure};
 use super::failures::node_failure;
-use super::handles::{NodeHandles, Replies, send};
+use super::handles::NodeHandles;
 use super::lines::read_payload;
-use super::protocol::{Blob, Failure, Reply, Request, WrittenDoc};
-use super::writing::{change, is_open, may_write};
+use super::protocol::{Blob, Failure, WrittenDoc};
+use super::token::{is_reserved, reserved};
+use super::writing::{change, check_writable};
 
 /// Maximum size of one piece, in bytes.
 const PIECE_BYTES: usize = 128 << 10;
@@ -129,13 +129,15 @@ async fn next_piece(source: &mut Pieces) -> Result<Option<Bytes>, Failure> {
 }
 
 async fn begin(handles: &NodeHandles, key: &Blob) -> Result<Destination, Failure> {
-    let request = Request::Put { key: key.clone(), value: Blob::default() };
+    check_writable(handles)?;
     if let Some(artifact) = Artifact::at(&key.0) {
-        is_open(handles, &request)?;
         let writer = Box::pin(artifacts::upload(handles, artifact)).await?;
         return Ok(Destination::Artifact(Box::new(writer)));
     }
-    may_write(handles, &request)?;
+
+    if is_reserved(&key.0) {
+        return Err(reserved(&key.0));
+    }
     handles.node.upload().await.map(Destination::Value).map_err(node_failure)
 }
 
@@ -147,8 +149,8 @@ async fn finish(
     match upload {
         Destination::Value(upload) => {
             let (reference, _pin) = upload.finish().await.map_err(NodeError::from)?;
-            let value = Blob(reference.text().into_bytes());
-            change(handles, Request::Put { key, value }, None).await
+            let put = Change::Put { key: key.0.into(), value: reference.text().into() };
+            change(handles, vec![put], None).await
         }
         Destination::Artifact(writer) => {
             let written = Box::pin(writer.finish()).await;
@@ -161,28 +163,4 @@ async fn finish(
             })
         }
     }
-}
-
-/// Sends the byte range `from..to` of the blob that `reference` refers to, or the artifact that it names, in pieces.
-pub(super) async fn read(
-    handles: &NodeHandles,
-    reference: Blob,
-    (from, to): (u64, Option<u64>),
-    replies: &Replies,
-) -> Result<(), Failure> {
-    if let Some(artifact) = Artifact::at(&reference.0).filter(|_| (from, to) == (0, None)) {
-        return Box::pin(artifacts::read(handles, &artifact, replies)).await;
-    }
-    if Reference::read(&reference.0).is_none() {
-        return Err(Failure::usage("this is not a blob reference"));
-    }
-    let value = Value::Register(reference.0.into());
-    let item = Item { key: Vec::new(), value, conflict: false };
-    let download = handles.node.download(&item, from..to.unwrap_or(u64::MAX));
-    let Some(mut download) = download else { return Ok(()) };
-    let failed = |error| node_failure(NodeError::from(error));
-    while let Some(piece) = download.next().await.map_err(failed)? {
-        send(replies, Reply::piece(piece)).await?;
-    }
-    Ok(())
 }

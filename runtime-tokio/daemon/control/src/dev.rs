@@ -6,9 +6,8 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::time::{Instant, sleep};
 
-use crate::handles::{NodeHandles, Replies, send};
+use crate::protocol::Failure;
 use crate::protocol::dev::{DevNodeDoc, DevRequest};
-use crate::protocol::{Failure, Reply};
 use crate::{lines, socket};
 
 /// Marks a directory as created by `quorate dev`, and is locked while it runs.
@@ -47,16 +46,4 @@ pub async fn request(dir: &Path, ask: &DevRequest) -> Result<Vec<DevNodeDoc>, Fa
     };
     lines::write(&mut stream, ask).await.map_err(|_| stopped())?;
     lines::read(&mut stream).await.ok().flatten().ok_or_else(stopped)?
-}
-
-pub(crate) async fn answer(
-    handles: &NodeHandles,
-    ask: DevRequest,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    let other = || Failure::not_found("this node was not started by `quorate dev`");
-    for node in request(directory_of(&handles.data).ok_or_else(other)?, &ask).await? {
-        send(replies, Reply::DevNode(node)).await?;
-    }
-    Ok(())
 }

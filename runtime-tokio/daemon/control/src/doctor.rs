@@ -1,7 +1,9 @@
 //! `quorate doctor`, for both operators and monitoring. Every problem fails a check, and a check
 //! that is waiting for a node or maintainer names it.
 
+mod consensus;
 mod expulsions;
+mod log;
 pub(crate) mod peers;
 mod space;
 mod stores;
@@ -9,57 +11,23 @@ mod stores;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
-use quorate_core::cluster::SuspensionState;
-use quorate_core::machine::{NodeId, WallTime, bug};
-use quorate_core::membership::State;
-use quorate_core::node::PeerStatus;
-use quorate_runtime_tokio::node::cluster::MemberRole;
-use quorate_runtime_tokio::node::data_dir::{
-    DataDirError, IDENTITY_FILE, has_lost_journal, node_id,
-};
+use quorate_core::machine::{NodeId, bug};
+use quorate_runtime_tokio::node::data_dir::{DataDirError, IDENTITY_FILE, node_id};
 use quorate_runtime_tokio::node::status::Status;
 use quorate_units::{format_millis, format_size};
 
-use super::date::utc;
-use super::failures::{lost_entries_message, node_failure};
-use super::handles::{NodeHandles, Replies, send};
+use super::failures::node_failure;
+use super::handles::NodeHandles;
 use super::protocol::mirror::SideDoc;
-use super::protocol::rollout::{ProposalDoc, RolloutDoc};
-use super::protocol::{CheckDoc, Code, Failure, LongValuesDoc, ReplacedDoc, Reply};
+use super::protocol::rollout::{ProposalDoc, RolloutDoc, RunOutcome};
+use super::protocol::{CheckDoc, Failure, LongValuesDoc, ReplacedDoc};
 use super::stores::{Store, Writability, check_all_disks, unless_disk_stalls, visit_secondary};
 use super::{address, app, mirror, names, report, rollout, zone};
 
-/// Clock offset, in milliseconds, at which the `clock` check fails. Well below the offset at which
-/// entries are parked.
-const CLOCK_OFFSET_MS: i64 = 30_000;
-/// Time for which the `quorum` check waits for a leader, which covers several elections.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes or findings listed in one check.
 const MAX_LISTED: usize = 8;
-
-/// Runs all checks and sends their results. With `trust_disk`, first accepts the data directory as
-/// current, which lifts the write fence. If every check passes but the node is no longer running,
-/// the request fails for that reason.
-pub(super) async fn examine(
-    handles: &NodeHandles,
-    trust_disk: bool,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    let checks = checks(handles, trust_disk, &mut peers::Resources::default()).await?;
-    let well = checks.iter().all(|check| check.ok);
-    for check in checks {
-        send(replies, Reply::Check(check)).await?;
-    }
-    // With `--trust-disk` the operator is about to start the node, so a stopped node is no error.
-    match stopped(handles).filter(|_| !trust_disk) {
-        Some(check) if well => Err(Failure::new(Code::Unreachable, check.finding)),
-        Some(check) => send(replies, Reply::Check(check)).await,
-        None => Ok(()),
-    }
-}
 
 /// Returns a failed check if the node has run before, and is not running now.
 pub(super) fn stopped(handles: &NodeHandles) -> Option<CheckDoc> {
@@ -153,7 +121,7 @@ async fn store_checks(
     let handles = &store.handles;
     let status = handles.node.quick_status().await.map_err(node_failure)?;
     let (peers, _) = handles.node.peers().await.map_err(node_failure)?;
-    let mut checks = log_checks(handles, &status, &peers, names);
+    let mut checks = log::examine(handles, &status, &peers, names);
     checks.push(match store.writability().await? {
         Writability::Writable => CheckDoc::pass("writes", "accepted"),
         Writability::ReadOnly(why) => CheckDoc::pass("writes", why),
@@ -198,44 +166,8 @@ async fn node_checks(
 ) -> Vec<CheckDoc> {
     let mut checks = Vec::from_iter(space::examine(handles).await);
     checks.extend(key_problem(handles).map(|finding| CheckDoc::fail("key", finding)));
-    let condition = handles.node.cluster().condition().await;
-    let returns = condition.is_ok_and(|condition| condition.returns_unattended);
-    let halt = handles.node.cluster().halted().await.ok().flatten();
-    let (ok, finding) = match halt.filter(|halt| halt.is_damage()) {
-        Some(halt) => (false, halt.to_string()),
-        None => journal(handles, status, returns),
-    };
-    checks.push(check("journal", ok, finding));
-    if let Some(external) = handles.node.cluster().external() {
-        checks.push(crate::cluster::external::check(external));
-    } else if status.in_cluster {
-        checks.push(check("cluster", status.cut_off.is_empty(), voters(&status.cut_off)));
-        if handles.running && status.stands_aside.is_none() {
-            checks.push(quorum(handles, status, names).await);
-        }
-    } else if expects_cluster(handles) && status.stands_aside.is_none() {
-        checks.push(outside_cluster(handles));
-    }
+    checks.extend(consensus::examine(handles, status, names).await);
     checks
-}
-
-fn outside_cluster(handles: &NodeHandles) -> CheckDoc {
-    let is_etcd_member = handles.joining.as_ref().is_some_and(|joining| joining.is_etcd_member());
-    let problem = match is_etcd_member {
-        true => {
-            "this member is no longer in a cluster, so it serves no clients. Replace it with an \
-             empty data directory and `etcdctl member add`"
-        }
-        false => {
-            "this node was started with --bootstrap, but is no longer in a cluster, so it has no \
-             registry and runs no applications. Restart it without --bootstrap"
-        }
-    };
-    let id = handles.node.id();
-    CheckDoc::fail(
-        "cluster",
-        format!("{problem}, or run on a member: quorate cluster add {}", id.short()),
-    )
 }
 
 /// Returns why the node could not restart with the key file as it is now.
@@ -253,10 +185,6 @@ fn key_problem(handles: &NodeHandles) -> Option<String> {
         Err(error) => error.to_string(),
     };
     Some(format!("this node cannot restart: {cause}"))
-}
-
-fn expects_cluster(handles: &NodeHandles) -> bool {
-    handles.joining.as_ref().is_some_and(|joining| joining.expects_cluster())
 }
 
 fn check(name: &str, ok: bool, finding: String) -> CheckDoc {
@@ -278,9 +206,6 @@ fn history(ReplacedDoc { entries, bytes, kept_ms }: &ReplacedDoc) -> CheckDoc {
     };
     check("history", true, finding)
 }
-
-/// Suffix of the `peers` finding in a large mesh, where no node is connected to all others.
-const LARGE_MESH_SUFFIX: &str = ", which is enough in a large mesh";
 
 /// Returns a suffix that lists the unreachable nodes in `away`, or an empty string if there are
 /// none.
@@ -317,8 +242,10 @@ fn rollout_check(status: &RolloutDoc) -> CheckDoc {
     };
     let what = format!("{} to {}", proposal.action, proposal.version);
     let (ok, outcome) = match &proposal.outcome {
-        Some(run) if run.outcome == "success" => (true, "succeeded on this node".to_owned()),
-        Some(run) if run.outcome == "running" => (true, "is running".to_owned()),
+        Some(run) if run.outcome == RunOutcome::Success => {
+            (true, "succeeded on this node".to_owned())
+        }
+        Some(run) if run.outcome == RunOutcome::Running => (true, "is running".to_owned()),
         Some(run) if run.reason.is_empty() => {
             (false, format!("did not succeed on this node: {}", run.outcome))
         }
@@ -372,278 +299,5 @@ fn mirrors_check(used: &[SideDoc]) -> CheckDoc {
     match wrong.is_empty() {
         true => check("mirrors", true, format!("{} mirrors have this store", used.len())),
         false => check("mirrors", false, wrong.join("; ")),
-    }
-}
-
-/// Returns the finding for a node that wrote while its clock was ahead. Those entries' timestamps
-/// block all writes until `from`.
-fn refuses_until(from: WallTime) -> String {
-    let when = utc(from.0);
-    format!(
-        "writes are refused until {when}: this node wrote while its clock was ahead, so other \
-         nodes would hold back any later entry. To write sooner, move to a new data directory: \
-         run `quorate export` here and `quorate import` there, or invite the new node"
-    )
-}
-
-/// Checks that this node is an active member, so that it may write and other nodes accept its
-/// writes.
-fn membership(handles: &NodeHandles, status: &Status) -> (bool, &'static str) {
-    let me = handles.node.id();
-    let state = status.members.iter().find(|member| member.node == me).map(|m| m.state);
-    // A node that was offline when it was removed learns of that only from its peers' disconnect
-    // reasons.
-    let is_removed = status.node.disconnected.contains_key(&report::REMOVED);
-    match state {
-        Some(State::Active) if is_removed => (
-            false,
-            "another member reports that this node was removed: no other node accepts its writes",
-        ),
-        Some(State::Active) => (true, "this node is a member"),
-        Some(State::Removed) => (false, "this node was removed from the mesh"),
-        Some(State::Mirror) => {
-            (true, "this node is a mirror: it keeps the store but does not write to it")
-        }
-        Some(State::Forked) => (
-            false,
-            "this node's key was revoked, or its chain is forked (the key signed two entries with the \
-             same sequence number), so it can no longer write: run `quorate key rotate`, and have \
-             another member approve the new key",
-        ),
-        None => (
-            false,
-            "not a member yet: the store has not been received, or this node has not been invited",
-        ),
-    }
-}
-
-/// Checks that the data directory is current, so that the node can safely write. The finding gives
-/// the remedy if it is not.
-fn directory(status: &Status) -> (bool, String) {
-    match &status.node.lost {
-        Some(lost) => (false, lost_entries_message(lost)),
-        None if status.suspect && !status.node.writable => {
-            let finding = "the data directory is a copy, an old backup or damaged; writes are refused until \
-                 every member has confirmed that no entries are missing. If no newer data exists: \
-                 quorate doctor --trust-disk";
-            (false, finding.into())
-        }
-        None => (true, "the record log is the same file that this node last wrote to".into()),
-    }
-}
-
-/// Checks that the journal is current, so that the node can safely vote. The finding gives the
-/// remedy if it is not.
-fn journal(handles: &NodeHandles, status: &Status, returns: bool) -> (bool, String) {
-    let next = match status.stands_aside {
-        None => return (true, "this node's consensus state is intact".into()),
-        Some(_) if handles.node.cluster().is_external() => {
-            let finding = "may be an old copy: stop this node, and start it with an empty data directory. If no newer \
- data exists, run: quorate doctor --trust-disk";
-            return (false, finding.into());
-        }
-        Some(SuspensionState::Unheard) if has_lost_journal(&handles.data) && !status.in_cluster => {
-            let finding = "was lost, so this node does not vote. It fetches the journal again once all \
-                 other voters run: start them. If it is in no cluster any more, run: quorate doctor --trust-disk";
-            return (false, finding.into());
-        }
-        Some(SuspensionState::Unheard) if !status.in_cluster && !expects_cluster(handles) => {
-            let finding = "may be an old copy, and records no cluster; if this node has since joined one, \
-                 have a member remove it and add it again before the cluster relies on it";
-            return (true, finding.into());
-        }
-        Some(SuspensionState::Unheard) => {
-            "while it is running and connected to a leader, have a member remove it"
-        }
-        Some(SuspensionState::Member) => "have a member remove it",
-        Some(SuspensionState::Removed) => "it has been removed: have a member add it again",
-    };
-    let me = handles.node.id();
-    let id = me.short();
-    let unattended = "that ends once a leader and all other voters have answered. If they do not: ";
-    let unattended = if returns { unattended } else { "" };
-    let finding = format!(
-        "may be an old copy, so this node does not participate in its cluster; {unattended}{next} (on another \
-         member: quorate cluster remove {id}, then quorate cluster add {id}). If no newer data \
-         exists, run on this node: quorate doctor --trust-disk"
-    );
-    (false, finding)
-}
-
-/// Returns the finding about voters that cannot connect any more but still count towards the
-/// quorum size.
-fn voters(cut_off: &[NodeId]) -> String {
-    let remove = |node: &NodeId| format!("quorate cluster remove {}", node.short());
-    let remedies: Vec<String> = cut_off.iter().map(remove).collect();
-    match cut_off.len() {
-        0 => "every voter belongs to the mesh".into(),
-        n => format!(
-            "{n} of the voters were removed or have no valid key, but still count as voters, which puts \
-             the quorum at risk. Unless you approve a new key: {}",
-            remedies.join(", ")
-        ),
-    }
-}
-
-/// Checks a store's record log and peers. Reading the log is left to the scrubber.
-fn log_checks(
-    handles: &NodeHandles,
-    status: &Status,
-    peers: &[PeerStatus],
-    names: &BTreeMap<String, String>,
-) -> Vec<CheckDoc> {
-    let mut checks = Vec::new();
-    let mut check = |name: &str, ok: bool, finding: String| {
-        checks.push(CheckDoc::new(name, ok, finding));
-    };
-    let node = &status.node;
-    let records = node.next_position;
-    let sound = status.corrupted == 0 || handles.node.is_repaired(status);
-    check(
-        "log",
-        sound,
-        match status.corrupted {
-            0 => format!("all checksums are valid; records read: {records}"),
-            n if sound => format!("{n} records were damaged; no entry is known to be missing now"),
-            n => format!(
-                "{n} of {records} records are damaged; they are fetched again from peers that have them"
-            ),
-        },
-    );
-    let (sound, finding) = directory(status);
-    check("directory", sound, finding);
-    let (member, finding) = membership(handles, status);
-    check("membership", member, finding.into());
-    if node.passed_over.is_some() {
-        let finding = "this node was offline during the last pruning and was skipped; it has all retained \
-             data, and its own writes are preserved";
-        check("pruning", true, finding.into());
-    }
-    let forked = status.forks.len();
-    check(
-        "forks",
-        forked == 0,
-        match forked {
-            0 => "no author has signed two entries with the same sequence number".into(),
-            n => format!(
-                "{n} authors have signed two entries with the same sequence number; see quorate status"
-            ),
-        },
-    );
-    let parked = node.parked;
-    let (right, finding) = match status.writes_from {
-        Some(from) => (false, refuses_until(from)),
-        None => (clock_is_right(peers) && parked == 0, clock_finding(peers, parked)),
-    };
-    check("clock", right, finding);
-    check(
-        "waiting",
-        node.gaps == 0,
-        match (node.gaps, node.orphans) {
-            (0, 0) => "no entry is waiting for a missing entry".into(),
-            (gaps, waiting) => {
-                format!("{waiting} entries are waiting for {gaps} gaps to be filled")
-            }
-        },
-    );
-    if handles.running {
-        let (ok, finding) = connected(handles.node.id(), status, peers, names);
-        check("peers", ok, finding);
-        for mirror in awaited_mirrors(status, peers) {
-            let id = mirror.short();
-            let finding = format!(
-                "writes wait for the mirror {id}, which is admitted to the store but not connected. \
-                 If it is gone or does not have the store, run on another member: quorate remove {id}"
-            );
-            check("write fence", false, finding);
-        }
-    }
-    checks
-}
-
-/// Returns the disconnected mirrors whose confirmation a write fence needs. No other check names a
-/// mirror that this node does not use, or has forgotten with its disk.
-fn awaited_mirrors(status: &Status, peers: &[PeerStatus]) -> Vec<NodeId> {
-    let is_fenced = status.suspect && !status.node.writable;
-    let is_open = |node: &NodeId| peers.iter().any(|peer| peer.open && peer.node == *node);
-    let mirrors = status.members.iter().filter(|member| is_fenced && member.state == State::Mirror);
-    mirrors.map(|member| member.node).filter(|node| !is_open(node)).take(MAX_LISTED).collect()
-}
-
-fn connected(
-    me: NodeId,
-    status: &Status,
-    peers: &[PeerStatus],
-    names: &BTreeMap<String, String>,
-) -> (bool, String) {
-    let others = status.members.iter().filter(|m| m.node != me && m.state == State::Active);
-    let others: Vec<_> = others.map(|member| member.node).collect();
-    let is_open = |node: &NodeId| peers.iter().any(|peer| peer.open && peer.node == *node);
-    let (open, away): (Vec<NodeId>, Vec<NodeId>) = others.iter().copied().partition(is_open);
-    let (open, others) = (open.len(), others.len());
-    let enough = if open > 0 { LARGE_MESH_SUFFIX } else { "" };
-    let rest = if status.node.large { enough.to_owned() } else { unreachable_suffix(&away, names) };
-    (open > 0 || others == 0, format!("{open} of {others} other members are connected{rest}"))
-}
-
-/// Checks the cluster's quorum: fails if no majority is reachable or no leader answers, and warns
-/// if any voter is unreachable.
-async fn quorum(
-    handles: &NodeHandles,
-    status: &Status,
-    names: &BTreeMap<String, String>,
-) -> CheckDoc {
-    let has_majority = status.voters.1 > status.voters.0 / 2;
-    let has_leader = has_majority && crate::cluster::has_leader(handles, LEADER_TIMEOUT).await;
-    let mut away = status.voters_away.clone();
-    let mut learners_away = Vec::new();
-    // The wait may have shown that more voters are unreachable.
-    if let Ok(cluster) = handles.node.cluster().status().await {
-        let members = report::cluster_members(handles, cluster).await;
-        let silent = members.iter().filter(|it| it.seat != MemberRole::Learner && !it.reachable);
-        away.extend(silent.map(|it| it.node).filter(|it| !status.voters_away.contains(it)));
-        let silent = members.iter().filter(|it| it.seat == MemberRole::Learner && !it.reachable);
-        learners_away.extend(silent.map(|it| it.node));
-    }
-    let voters = status.voters.0;
-    let reached = voters.saturating_sub(away.len());
-    let finding =
-        format!("{reached} of {voters} voters are reachable{}", unreachable_suffix(&away, names));
-    if reached <= voters / 2 {
-        CheckDoc::fail("quorum", format!("{finding}; there is no quorum: quorate cluster status"))
-    } else if !has_leader {
-        let advice = "unless the network has just failed, a voter may be unable to vote: run `quorate doctor` on each. If an fsync or a round trip takes a second, raise `max_election_timeout`. On a slow network, upgrade any voter of version 0.1, whose timeout is fixed";
-        CheckDoc::fail("quorum", format!("{finding}, but no leader answers; {advice}"))
-    } else if reached < voters {
-        let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";
-        CheckDoc::warn("quorum", format!("{finding}: {advice}"))
-    } else if !learners_away.is_empty() {
-        let away = unreachable_suffix(&learners_away, names);
-        let advice = "start each, or remove it with `quorate cluster remove`";
-        CheckDoc::warn("quorum", format!("{finding}, but not every learner{away}: {advice}"))
-    } else {
-        CheckDoc::pass("quorum", finding)
-    }
-}
-
-fn clock_is_right(peers: &[PeerStatus]) -> bool {
-    peers.iter().all(|peer| peer.clock_offset_ms.is_none_or(|ms| ms.abs() < CLOCK_OFFSET_MS))
-}
-
-fn clock_finding(peers: &[PeerStatus], parked: usize) -> String {
-    let far = peers.iter().filter_map(|peer| Some((peer.node, peer.clock_offset_ms?)));
-    let far: Vec<String> = far
-        .filter(|(_, ms)| ms.abs() >= CLOCK_OFFSET_MS)
-        .map(|(node, ms)| {
-            format!("{}'s clock differs from this node's by {} s", node.short(), ms / 1000)
-        })
-        .collect();
-    match (far.is_empty(), parked) {
-        (true, 0) if peers.is_empty() => "no peer is connected to compare it with".into(),
-        (true, 0) => "agrees with the peers' clocks".into(),
-        (true, n) => {
-            format!("{n} entries with future timestamps are held back: some node's clock is wrong")
-        }
-        (false, _) => far.join(", "),
     }
 }

@@ -1,10 +1,12 @@
 //! The node that executes requests, and the channel that carries its replies.
 
 use std::io;
+use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use bytes::Bytes;
 use quorate_app_host::Apps;
 use quorate_app_host::events::Events;
 use quorate_app_host::instances::Instances;
@@ -20,9 +22,8 @@ use tokio::sync::mpsc;
 use super::backup_state::Backups;
 use super::joining_state::Joining;
 use super::owner::Owner;
-use super::protocol::cluster::Answer;
 use super::protocol::ranges::EtcdDoc;
-use super::protocol::{Failure, ItemDoc, Reply, ValueDoc};
+use super::protocol::{Failure, Reply, ReplyType};
 use super::redaction::filter_reply;
 use super::scrub_state::Scrubber;
 
@@ -148,31 +149,69 @@ impl NodeHandles {
 }
 
 /// The channel for replies to a request. A send error means that the client has disconnected.
-pub type Replies = mpsc::Sender<Reply>;
+pub type ReplySender = mpsc::Sender<Reply>;
 
-/// Sends a reply.
-pub(super) async fn send(replies: &Replies, reply: Reply) -> Result<(), Failure> {
+/// That channel as a handler has it, which takes only the documents that its operation declares.
+pub struct Replies<R> {
+    sender: ReplySender,
+    documents: PhantomData<fn(R)>,
+}
+
+impl<R> std::fmt::Debug for Replies<R> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.sender.fmt(f)
+    }
+}
+
+impl<R> Clone for Replies<R> {
+    fn clone(&self) -> Replies<R> {
+        Replies { sender: self.sender.clone(), documents: PhantomData }
+    }
+}
+
+impl<R: ReplyType> Replies<R> {
+    #[must_use]
+    pub fn new(sender: ReplySender) -> Replies<R> {
+        Replies { sender, documents: PhantomData }
+    }
+
+    pub fn send(&self, reply: impl Into<R>) -> impl Future<Output = Result<(), Failure>> + Send {
+        send(&self.sender, Reply::Document(reply.into().erase()))
+    }
+
+    /// Sends complete lines of output.
+    pub fn send_lines(&self, text: Vec<u8>) -> impl Future<Output = Result<(), Failure>> + Send {
+        send(&self.sender, Reply::Lines(text))
+    }
+
+    /// Sends one piece of a blob or a file.
+    pub fn send_piece(&self, piece: Bytes) -> impl Future<Output = Result<(), Failure>> + Send {
+        send(&self.sender, Reply::Piece(piece))
+    }
+
+    /// Returns the channel for code that sends only some of these documents.
+    #[must_use]
+    pub fn narrow<S: ReplyType + Into<R>>(&self) -> Replies<S> {
+        Replies::new(self.sender.clone())
+    }
+
+    /// Waits until the client has disconnected.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send {
+        self.sender.closed()
+    }
+}
+
+async fn send(replies: &ReplySender, reply: Reply) -> Result<(), Failure> {
     let disconnected = |_| Failure::failed("the client has disconnected");
-    if value_bytes(&reply) > LARGE_REPLY_BYTES {
+    if matches!(&reply, Reply::Document(document) if document.stored_bytes() > LARGE_REPLY_BYTES) {
         drop(replies.reserve_many(replies.max_capacity()).await.map_err(disconnected)?);
     }
     replies.reserve().await.map_err(disconnected)?.send(filter_reply(reply));
     Ok(())
 }
 
-fn value_bytes(reply: &Reply) -> usize {
-    match reply {
-        Reply::Cluster(Answer::Item(item)) => item.value.0.len(),
-        Reply::Cluster(Answer::RangeChange { item, previous, .. }) => {
-            item.iter().chain(previous).map(|it| it.value.0.len()).sum()
-        }
-        Reply::Item(ItemDoc { value: ValueDoc::Register(value), .. }) => value.0.len(),
-        _ => 0,
-    }
-}
-
 /// Runs file system work off the async threads.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
-use quorate_bulk::page::{self, Row};
+use quorate_bulk::page::Row;
 use quorate_bulk::required_changes::{RequiredChanges, lacking};
 use quorate_core::store::{Change, WriteError};
 use quorate_runtime_tokio::Node;
@@ -17,8 +17,8 @@ use quorate_runtime_tokio::node::content::{ContentError, Reference};
 use quorate_runtime_tokio::node::read::{Item, Value};
 
 use super::failures::{node_failure, write_failure};
-use super::handles::{NodeHandles, Replies, send};
-use super::protocol::{Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
+use super::handles::{NodeHandles, Replies};
+use super::protocol::{Failure, IMPORTED, ImportedDoc, RefusedDoc};
 use super::token::{is_reserved, reserved};
 
 /// Maximum number of changes packed into one entry: half of an entry's capacity, because some
@@ -35,33 +35,23 @@ const MAX_CONCURRENT_PROBES: usize = 8;
 
 /// The options of an import.
 #[derive(Clone, Copy, Debug)]
-struct ImportOptions {
+pub(super) struct ImportOptions {
     /// Whether to report what would be written without writing it.
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Whether to continue after a row is refused.
-    keep_going: bool,
+    pub(super) keep_going: bool,
 }
 
-/// Imports the rows in `request`, or only evaluates them in a dry run, and replies with the result.
-pub(super) async fn answer(
+/// Imports `rows`, or only evaluates them in a dry run, and replies with the result.
+pub(super) async fn import_rows(
     handles: &NodeHandles,
-    request: Request,
-    replies: &Replies,
+    rows: Vec<Row>,
+    options: ImportOptions,
+    replies: &Replies<ImportedDoc>,
 ) -> Result<(), Failure> {
-    let (rows, options) = match request {
-        Request::Import { items, dry_run, keep_going } => {
-            let rows = items.into_iter().map(|(key, value)| (key.0.into(), value.into()));
-            (Some(rows.collect()), ImportOptions { dry_run, keep_going })
-        }
-        Request::ImportPage { page, dry_run, keep_going, .. } => {
-            (page::read(page), ImportOptions { dry_run, keep_going })
-        }
-        _ => unreachable!("only import requests are routed here"),
-    };
-    let rows = rows.ok_or_else(|| Failure::usage("the import data is not a valid page of rows"))?;
     let imported = write(handles, rows, options).await?;
     let refused = imported.refused.first().map(|refused| refused.why.clone());
-    send(replies, Reply::Imported(imported)).await?;
+    replies.send(imported).await?;
     // Also fail the request, for clients that do not inspect the per-row results.
     refused.map_or(Ok(()), Err)
 }

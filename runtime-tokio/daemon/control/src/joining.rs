@@ -1,7 +1,7 @@
 //! Unattended joining (`quorate up --join`): carries out what [`quorate_core::bootstrap`] decides.
 //!
 //! `client` sends this node's requests to the seeds, `seeds` checks them afterwards, `server` admits
-//! other nodes, and `tokens` manages join tokens. `own_name` names a node that joins with a ticket.
+//! other nodes, and `tokens` reads join tokens. `own_name` names a node that joins with a ticket.
 //! `expulsion` removes the members that only a lost founder could.
 
 mod client;

@@ -9,17 +9,27 @@ use quorate_runtime_tokio::node::keys::KeyStatus;
 
 use super::date::now_ms;
 use super::handles::NodeHandles;
-use super::protocol::key::{KeyDoc, KeysDoc, PeerKeyDoc};
-use super::protocol::{Failure, StatusDoc};
+use super::protocol::key::{KeyDoc, KeyProtection, KeyState, KeysDoc, PeerKeyDoc};
+use super::protocol::{Failure, Membership, StatusDoc};
 
 pub(super) fn own_key(status: &KeyStatus) -> KeyDoc {
     let until_ms = status.own.previous().map(|(_, until)| until.0);
     KeyDoc {
         key: status.own.newest().to_string(),
         rotations: status.own.generation() as u64,
-        protection: status.protection.map(|it| it.name().to_owned()),
+        protection: status.protection.map(protection),
         previous_until_ms: until_ms.filter(|until_ms| *until_ms > now_ms()),
         request: (status.own.generation() > 0).then(|| to_request(&status.own)),
+    }
+}
+
+fn protection(protection: Protection) -> KeyProtection {
+    match protection {
+        Protection::File => KeyProtection::File,
+        Protection::Tpm => KeyProtection::Tpm,
+        Protection::Keychain => KeyProtection::Keychain,
+        // The type is non-exhaustive, and in another package.
+        _ => KeyProtection::External,
     }
 }
 
@@ -32,12 +42,12 @@ pub async fn status(handles: &NodeHandles) -> Result<KeysDoc, Failure> {
     let status = handles.first.as_ref().unwrap_or(&handles.node).key_status().await?;
     let doc = |node: &NodeId, state: State, key: &KnownKey| {
         let state = match state {
-            _ if key.revoked => "revoked",
-            State::Active => "active",
-            _ => "forked",
+            _ if key.revoked => KeyState::Revoked,
+            State::Active => KeyState::Active,
+            _ => KeyState::Forked,
         };
         let (node, rotations) = (node.to_string(), key.generation.into());
-        PeerKeyDoc { node, key: key.key.to_string(), rotations, state: state.to_owned() }
+        PeerKeyDoc { node, key: key.key.to_string(), rotations, state }
     };
     Ok(KeysDoc {
         node: handles.node.id().to_string(),
@@ -55,14 +65,14 @@ pub async fn status(handles: &NodeHandles) -> Result<KeysDoc, Failure> {
 /// Fails if the node has stopped.
 pub async fn annotate(handles: &NodeHandles, doc: &mut StatusDoc) -> Result<(), Failure> {
     let KeysDoc { own, members, .. } = status(handles).await?;
-    let is_protected = own.protection.as_deref().is_some_and(|it| it != Protection::File.name());
+    let is_protected = own.protection.is_some_and(|it| it != KeyProtection::File);
     doc.key = (own.rotations > 0 || is_protected).then_some(KeyDoc { request: None, ..own });
-    for revoked in members.into_iter().filter(|member| member.state == "revoked") {
+    for revoked in members.into_iter().filter(|member| member.state == KeyState::Revoked) {
         if revoked.node == doc.node {
-            doc.standing.clone_from(&revoked.state);
+            doc.standing = Membership::Revoked;
         }
         let member = doc.members.iter_mut().find(|member| member.node == revoked.node);
-        member.into_iter().for_each(|member| member.state.clone_from(&revoked.state));
+        member.into_iter().for_each(|member| member.state = Membership::Revoked);
     }
     Ok(())
 }

@@ -6,7 +6,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::protocol::{MAX_LINE_BYTES, Reply, Request, tagged};
+use super::declaration::Request;
+use super::protocol::wire::{ReplyLine, append_reply};
+use super::protocol::{FindDecoder, MAX_LINE_BYTES, Reply, tagged};
 
 /// Capacity, in bytes, that a line buffer retains between lines.
 pub const KEPT_BYTES: usize = 64 << 10;
@@ -16,15 +18,16 @@ pub const KEPT_BYTES: usize = 64 << 10;
 pub async fn read<T: DeserializeOwned>(
     from: &mut (impl AsyncBufRead + Unpin),
 ) -> io::Result<Option<T>> {
-    read_on(from, &mut Vec::new()).await
+    read_on(from, &mut Vec::new(), tagged::read).await
 }
 
 /// Reads and parses one line, using `line` to buffer partial input. The buffer is empty again once
 /// the line is complete. Cancel-safe: the future may be dropped and the call repeated with the same
 /// buffer.
-pub async fn read_on<T: DeserializeOwned>(
+pub async fn read_on<T>(
     from: &mut (impl AsyncBufRead + Unpin),
     line: &mut Vec<u8>,
+    parse: impl Fn(&[u8]) -> serde_json::Result<T>,
 ) -> io::Result<Option<T>> {
     loop {
         let arrived = from.fill_buf().await?;
@@ -43,7 +46,7 @@ pub async fn read_on<T: DeserializeOwned>(
         line.extend_from_slice(&arrived[..taken]);
         from.consume(taken);
         if end.is_some() {
-            let value = tagged::read(line).map(Some).map_err(invalid);
+            let value = parse(line).map(Some).map_err(invalid);
             line.clear();
             line.shrink_to(KEPT_BYTES);
             return value;
@@ -52,24 +55,24 @@ pub async fn read_on<T: DeserializeOwned>(
 }
 
 /// Reads a reply, together with the raw payload that follows it, if it has one.
-pub async fn read_reply(from: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<Reply>> {
-    let mut reply = read(from).await?;
-    match &mut reply {
-        Some(Reply::Lines { bytes, text }) => *text = read_payload(from, *bytes).await?,
-        Some(Reply::Piece { bytes, piece }) => *piece = read_payload(from, *bytes).await?.into(),
-        _ => {}
-    }
-    Ok(reply)
+pub async fn read_reply(
+    from: &mut (impl AsyncBufRead + Unpin),
+    expected: FindDecoder,
+) -> io::Result<Option<Reply>> {
+    Ok(match read_on(from, &mut Vec::new(), |line| ReplyLine::read(line, expected)).await? {
+        Some(ReplyLine::Whole(reply)) => Some(reply),
+        Some(ReplyLine::Announces(bytes, wrap)) => Some(wrap(read_payload(from, bytes).await?)),
+        None => None,
+    })
 }
 
-/// Reads the page that follows an `ImportPage` request into that request. Other requests are
-/// returned unchanged.
-pub async fn with_page(
+/// Reads the raw payload that follows a request's line into that request, if it has one.
+pub async fn with_payload(
     mut request: Request,
     from: &mut (impl AsyncBufRead + Unpin),
 ) -> io::Result<Request> {
-    if let Request::ImportPage { bytes, page, .. } = &mut request {
-        *page = read_payload(from, *bytes).await?.into();
+    if let Some((bytes, payload)) = request.payload() {
+        *payload = read_payload(from, bytes).await?.into();
     }
     Ok(request)
 }
@@ -93,27 +96,21 @@ pub(super) async fn read_payload(
     }
 }
 
-/// Writes a request, followed by its page of rows if it has one.
+/// Writes a request, followed by its raw payload if it has one.
 pub async fn write_request(
     to: &mut (impl AsyncWrite + Unpin),
-    request: &Request,
+    mut request: Request,
 ) -> io::Result<()> {
-    write(to, request).await?;
-    match request {
-        Request::ImportPage { page, .. } => to.write_all(page).await,
-        _ => Ok(()),
-    }
+    let mut lines = Vec::new();
+    request.append_to(&mut lines);
+    to.write_all(&lines).await
 }
 
-/// Appends a reply and its raw payload, if any, to an output buffer.
-pub fn append_reply(lines: &mut Vec<u8>, reply: &Reply) -> io::Result<()> {
-    append(lines, reply)?;
-    match reply {
-        Reply::Lines { text, .. } => lines.extend_from_slice(text),
-        Reply::Piece { piece, .. } => lines.extend_from_slice(piece),
-        _ => {}
-    }
-    Ok(())
+/// Writes a reply, followed by its raw payload if it has one.
+pub async fn write_reply(to: &mut (impl AsyncWrite + Unpin), reply: &Reply) -> io::Result<()> {
+    let mut lines = Vec::new();
+    append_reply(&mut lines, reply);
+    to.write_all(&lines).await
 }
 
 /// Writes `value` as one line of JSON.
@@ -136,33 +133,22 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     #[tokio::test]
     async fn lines_follow_the_reply_that_announces_them() {
         let mut sent = Vec::new();
-        append_reply(&mut sent, &Reply::lines(b"1\n2\n".to_vec())).unwrap();
-        append_reply(&mut sent, &Reply::End).unwrap();
+        append_reply(&mut sent, &Reply::Lines(b"1\n2\n".to_vec()));
+        append_reply(&mut sent, &Reply::End);
         let mut stream = &sent[..];
-        let Some(Reply::Lines { text, .. }) = read_reply(&mut stream).await.unwrap() else {
+        let Some(Reply::Lines(text)) = read_reply(&mut stream, |_| None).await.unwrap() else {
             panic!("no lines")
         };
         assert_eq!(text, b"1\n2\n");
-        assert!(matches!(read_reply(&mut stream).await, Ok(Some(Reply::End))));
-        let page = Bytes::from_static(b"\x00\n{");
-        let request = Request::ImportPage { bytes: 3, page, dry_run: true, keep_going: false };
-        let mut encoded = Vec::new();
-        write_request(&mut encoded, &request).await.unwrap();
-        let mut stream = &encoded[..];
-        let request = read(&mut stream).await.unwrap().unwrap();
-        let read = with_page(request, &mut stream).await.unwrap();
-        assert!(
-            matches!(read, Request::ImportPage { page, dry_run: true, .. } if &page[..] == b"\0\n{")
-        );
+        assert!(matches!(read_reply(&mut stream, |_| None).await, Ok(Some(Reply::End))));
+
         let cut = sent.iter().position(|byte| *byte == b'\n').unwrap() + 2;
-        assert!(read_reply(&mut &sent[..cut]).await.is_err());
+        assert!(read_reply(&mut &sent[..cut], |_| None).await.is_err());
     }
 
     #[tokio::test]

@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use tokio::task::coop::unconstrained;
+
 /// Maximum number of requests in flight per connection. Further requests wait in the socket buffer.
 pub(super) const MAX_UNDER_WAY: usize = 256;
 
@@ -47,7 +49,8 @@ impl<T> Pipeline<T> {
     /// Adds `work` to the pipeline. The caller must have checked `has_room`.
     pub(super) fn push(&mut self, work: impl Future<Output = T> + Send + 'static) {
         assert!(self.has_room(), "at most {MAX_UNDER_WAY} requests may be in flight");
-        self.stages.push_back(Stage::UnderWay(Box::pin(work)));
+        // Once the task's budget is spent, a first poll would submit nothing, and a later request could overtake.
+        self.stages.push_back(Stage::UnderWay(Box::pin(unconstrained(work))));
     }
 
     /// Waits for the oldest request to finish, then passes its answer, and those of the consecutive
@@ -105,5 +108,26 @@ mod tests {
         pipeline.answers(|answer| answers.push(answer)).await;
         assert_eq!(answers, [1, 2]);
         assert!(pipeline.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_full_pipeline_submits_in_order() {
+        let (submit, mut submitted) = tokio::sync::mpsc::channel(MAX_UNDER_WAY);
+        let request = |number| {
+            let submit = submit.clone();
+            async move { submit.send(number).await.unwrap() }
+        };
+        let mut pipeline = Pipeline::new();
+
+        (1..MAX_UNDER_WAY).for_each(|number| pipeline.push(request(number)));
+        pipeline.answers(drop).await;
+        tokio::task::yield_now().await;
+        pipeline.push(request(MAX_UNDER_WAY));
+        while !pipeline.is_empty() {
+            pipeline.answers(drop).await;
+        }
+
+        let order = Vec::from_iter(std::iter::from_fn(|| submitted.try_recv().ok()));
+        assert_eq!(order, Vec::from_iter(1..=MAX_UNDER_WAY));
     }
 }

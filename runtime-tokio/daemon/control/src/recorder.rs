@@ -1,29 +1,12 @@
-//! The flight recorder: `quorate debug capture`, and its checks in `quorate doctor`.
+//! What `quorate status` and `quorate doctor` say about the flight recorder.
 
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use quorate_runtime_tokio::node::recorder::PANIC_FILE;
 use quorate_units::format_size;
 
-use super::handles::{NodeHandles, Replies, send};
-use super::protocol::{CheckDoc, Failure, Reply};
-
-/// Size of the pieces in which a capsule is sent, in bytes.
-const PIECE_BYTES: usize = 256 << 10;
-
-pub(super) async fn capture(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
-    let capsule = handles.node.capture().await?.ok_or_else(|| {
-        let message = "the flight recorder is off: restart the node with `--flight-recorder 64MB`, \
-                       or set `flight_recorder` in quorate.toml";
-        Failure::refused(message)
-    })?;
-    let capsule = Bytes::from(capsule);
-    for piece in capsule.chunks(PIECE_BYTES) {
-        send(replies, Reply::piece(capsule.slice_ref(piece))).await?;
-    }
-    Ok(())
-}
+use super::handles::NodeHandles;
+use super::protocol::CheckDoc;
 
 /// Returns the capsule that the flight recorder saved at a failed assertion, if there is one.
 pub fn panic_capsule(handles: &NodeHandles) -> Option<PathBuf> {

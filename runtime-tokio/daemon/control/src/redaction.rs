@@ -5,8 +5,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::protocol::app::AppAnswer;
 use crate::protocol::{Reply, tagged};
+
+/// The replies that may quote a program, by their tag. Others may have values, which must stay as they are.
+const QUOTING_REPLIES: [&str; 4] = ["app", "service", "zone", "check"];
 
 tokio::task_local! {
     static IS_CONCEALED: bool;
@@ -23,17 +25,17 @@ pub(crate) fn is_concealed() -> bool {
 
 /// Returns a reply as its caller may see it.
 pub(crate) fn filter_reply(reply: Reply) -> Reply {
-    match reply {
-        // These have the user's own bytes, and go only to the owner.
-        Reply::App(
-            AppAnswer::Said { .. } | AppAnswer::Defined { .. } | AppAnswer::Output { .. },
-        ) => reply,
-        Reply::App(answer) => Reply::App(filter(answer)),
-        Reply::Service(answer) => Reply::Service(filter(answer)),
-        Reply::Zone(answer) => Reply::Zone(filter(answer)),
-        Reply::Check(check) => Reply::Check(filter(check)),
-        other => other,
+    let Reply::Document(document) = &reply else { return reply };
+    if document.is_verbatim() || !QUOTING_REPLIES.contains(&document.tags().reply) {
+        return reply;
     }
+
+    let mut value = document.to_value();
+    if !filter_texts(&mut value, is_concealed()) {
+        return reply;
+    }
+    let filtered = document.decoder()(value.to_string().as_bytes());
+    Reply::Document(filtered.expect("a reply can be read back"))
 }
 
 /// Filters every text of a document, so that a new field cannot be forgotten.

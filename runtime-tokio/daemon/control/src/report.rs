@@ -20,8 +20,8 @@ use super::backup_state::Backups;
 use super::handles::NodeHandles;
 use super::joining_state::Joining;
 use super::protocol::{
-    CarriedDoc, ClassDoc, DeduplicationDoc, ForkDoc, HitsDoc, LongValuesDoc, MemberDoc, OrphansDoc,
-    PeerDoc, ReplacedDoc, StatusDoc,
+    CarriedDoc, ClassDoc, ConnectionState, DeduplicationDoc, Failure, ForkDoc, HitsDoc,
+    LongValuesDoc, MemberDoc, Membership, OrphansDoc, PeerDoc, ReplacedDoc, StatusDoc,
 };
 use super::scrub_state::Scrubber;
 
@@ -55,7 +55,7 @@ pub fn status(handles: &NodeHandles, status: Status) -> StatusDoc {
         store: status.founding.map(|founding| founding.store().to_string()),
         founder: status.founding.map(|founding| founding.founder.to_string()),
         sealing: node.sealing.map(Into::into),
-        standing: membership.map_or("not a member yet", |member| state(member.state)).into(),
+        standing: membership.map_or(Membership::NotYet, |member| state(member.state)),
         writable: node.writable,
         write_refusal: None,
         stores: Vec::new(),
@@ -136,7 +136,7 @@ fn no_quorum(handles: &NodeHandles, status: &Status) -> Option<String> {
 fn member(member: &Member) -> MemberDoc {
     MemberDoc {
         node: member.node.to_string(),
-        state: state(member.state).into(),
+        state: state(member.state),
         invited_by: member.invited_by.to_string(),
         entries: member.height,
     }
@@ -161,18 +161,24 @@ pub(super) fn replaced(node: &Node, Replaced { entries, bytes }: Replaced) -> Re
     ReplacedDoc { entries, bytes, kept_ms }
 }
 
-fn state(state: State) -> &'static str {
+fn state(state: State) -> Membership {
     match state {
-        State::Active => "active",
-        State::Removed => "removed",
-        State::Forked => "forked",
-        State::Mirror => "mirror",
+        State::Active => Membership::Active,
+        State::Removed => Membership::Removed,
+        State::Forked => Membership::Forked,
+        State::Mirror => Membership::Mirror,
     }
 }
 
 /// Returns the status of every peer, of every other node that was refused or has misbehaved, and of
 /// every configured address that leads to no known node.
-pub(super) fn peers(
+pub(super) async fn peers(node: &Node) -> Result<Vec<PeerDoc>, Failure> {
+    let (peers, metrics) = node.peers().await?;
+    let disconnects = node.let_go().await?.into_iter().collect();
+    Ok(describe_peers(peers, &disconnects, &metrics))
+}
+
+fn describe_peers(
     peers: Vec<PeerStatus>,
     disconnects: &BTreeMap<NodeId, Disconnect>,
     metrics: &Metrics,
@@ -206,7 +212,7 @@ pub(super) fn peers(
 fn unreached(one: &Unreached) -> PeerDoc {
     PeerDoc {
         node: one.node.map_or_default(|node| node.to_string()),
-        state: "away".into(),
+        state: ConnectionState::Away,
         address: Some(one.addr.clone()),
         error: Some(one.error.clone()),
         ..PeerDoc::default()
@@ -218,7 +224,7 @@ fn former_peer(node: NodeId, why: Option<&Disconnect>, metrics: &Metrics) -> Pee
     let connection = metrics.connections.get(&node).copied().unwrap_or_default();
     PeerDoc {
         node: node.to_string(),
-        state: "away".into(),
+        state: ConnectionState::Away,
         carried: carried(&connection),
         error: why.map(ToString::to_string),
         offences: offences(&connection, 0),
@@ -250,10 +256,10 @@ pub(crate) async fn cluster_members(
 
 fn peer(peer: PeerStatus, disconnect: Option<&Disconnect>, metrics: &Metrics) -> PeerDoc {
     let state = match (peer.open, peer.health) {
-        (true, Some(detector::Status::Suspect)) => "silent",
-        (true, _) => "open",
-        (false, _) if metrics.links.contains_key(&peer.node) => "greeting",
-        (false, _) => "away",
+        (true, Some(detector::Status::Suspect)) => ConnectionState::Silent,
+        (true, _) => ConnectionState::Open,
+        (false, _) if metrics.links.contains_key(&peer.node) => ConnectionState::Greeting,
+        (false, _) => ConnectionState::Away,
     };
     let last_sync =
         peer.sync.as_ref().and_then(|sync| sync.last).map(|(outcome, _)| match outcome {
@@ -268,7 +274,7 @@ fn peer(peer: PeerStatus, disconnect: Option<&Disconnect>, metrics: &Metrics) ->
     let failed = failed.map(|one| format!("{}: {}", one.addr, one.error));
     PeerDoc {
         node: peer.node.to_string(),
-        state: state.into(),
+        state,
         address: peer.address.clone(),
         rtt_us: peer.rtt_us,
         clock_offset_ms: peer.clock_offset_ms,

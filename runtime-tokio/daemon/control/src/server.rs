@@ -19,12 +19,14 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, info_span, warn};
 
 use super::audit::Initiator;
-use super::cluster::answer;
-use super::execute::execute;
+use super::declaration::Request;
+use super::execute::{collect, execute};
 use super::handles::{NodeHandles, REPLY_QUEUE};
+use super::operations::keys::PutLong;
 use super::pipeline::Pipeline;
-use super::protocol::{Failure, Reply, Request};
-use super::{blob_stream, lines, socket, traces};
+use super::protocol::wire::append_reply;
+use super::protocol::{Failure, Reply, ReplyType};
+use super::{blob_stream, lines, operations, socket, traces};
 
 /// Maximum number of connections served concurrently. Further connections wait. A lock holder keeps
 /// its connection open.
@@ -137,7 +139,8 @@ impl Server {
                     let last = Reply::Failure(why.clone().unanswered());
                     // Ignore errors: the client may have stopped reading or disconnected.
                     let _ =
-                        timeout(SHUTDOWN_NOTICE_TIMEOUT, lines::write(&mut stream, &last)).await;
+                        timeout(SHUTDOWN_NOTICE_TIMEOUT, lines::write_reply(&mut stream, &last))
+                            .await;
                 }
             }
         }
@@ -150,7 +153,8 @@ impl Server {
             if let Some(handles) = &*started.borrow_and_update() {
                 return Ok(Arc::clone(handles));
             }
-            lines::write(stream, &Reply::Starting { percent: self.progress.percent() }).await?;
+            lines::write_reply(stream, &Reply::Starting { percent: self.progress.percent() })
+                .await?;
             let _ = timeout(PROGRESS_INTERVAL, started.changed()).await;
         }
     }
@@ -188,11 +192,11 @@ async fn accept_person(
     let name = name.chars().filter(|it| !it.is_control()).take(MAX_PERSON_CHARS).collect();
     let length = line.len();
     reader.consume(length);
-    lines::write(writer, &Reply::End).await.map(|()| Some(name))
+    lines::write_reply(writer, &Reply::End).await.map(|()| Some(name))
 }
 
-/// Answers the requests on one connection in order. Cluster requests with a single reply are
-/// pipelined and run concurrently; all other requests run one at a time.
+/// Answers the requests on one connection in order. Those that are
+/// pipelined run concurrently; all other requests run one at a time.
 async fn serve_requests(
     mut reader: impl AsyncBufRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,
@@ -205,18 +209,24 @@ async fn serve_requests(
         if pipeline.is_empty()
             && let Some(request) = alone.take()
         {
-            if let Request::PutLong { key } = request {
-                let put = blob_stream::receive_blob(&handles, key, &mut reader).await?;
-                let reply = put.map_or_else(Reply::Failure, Reply::Written);
-                add(&mut lines, &reply);
+            if let Some(PutLong { key }) = request.get() {
+                let put = blob_stream::receive_blob(&handles, key.clone(), &mut reader).await?;
+                let has_failed = put.is_err();
+                add(
+                    &mut lines,
+                    match put {
+                        Ok(written) => (vec![Reply::Document(written.erase())], Ok(())),
+                        Err(failure) => (Vec::new(), Err(failure)),
+                    },
+                );
                 writer.write_all(&std::mem::take(&mut lines)).await?;
-                if let Reply::Failure(_) = reply {
+                if has_failed {
                     // Close the connection: the rest of the blob may still be in transit.
                     return Ok(());
                 }
                 continue;
             }
-            let request = lines::with_page(request, &mut reader).await?;
+            let request = lines::with_payload(request, &mut reader).await?;
             if !serve_request(request, &handles, &mut reader, &mut writer).await? {
                 return Ok(());
             }
@@ -225,7 +235,7 @@ async fn serve_requests(
         let more = alone.is_none() && pipeline.has_room();
         tokio::select! {
             biased;
-            () = pipeline.answers(|reply| add(&mut lines, &reply)), if !pipeline.is_empty() => {
+            () = pipeline.answers(|replies| add(&mut lines, replies)), if !pipeline.is_empty() => {
                 // If the node has stopped, wait to be cancelled: `serve_one` then sends the actual
                 // cause instead.
                 if handles.node.has_stopped() {
@@ -235,11 +245,11 @@ async fn serve_requests(
                 lines.clear();
                 lines.shrink_to(lines::KEPT_BYTES);
             }
-            request = lines::read_on::<Request>(&mut reader, &mut line), if more => {
+            request = lines::read_on(&mut reader, &mut line, operations::parse), if more => {
                 match request {
-                    Ok(Some(Request::Cluster { timeout_ms, ask })) if !ask.streams() => {
+                    Ok(Some(request)) if request.properties().is_pipelined => {
                         let handles = Arc::clone(&handles);
-                        pipeline.push(async move { answer(&handles, timeout_ms, *ask).await });
+                        pipeline.push(async move { collect(&handles, request).await });
                     }
                     Ok(Some(request)) => alone = Some(request),
                     // The client has disconnected.
@@ -248,7 +258,7 @@ async fn serve_requests(
                         let message =
                             format!("the running node does not understand the request: {error}");
                         let failure = Failure::usage(message);
-                        return lines::write(&mut writer, &Reply::Failure(failure)).await;
+                        return lines::write_reply(&mut writer, &Reply::Failure(failure)).await;
                     }
                     Err(error) => return Err(error),
                 }
@@ -257,11 +267,11 @@ async fn serve_requests(
     }
 }
 
-/// Appends the only reply to a request, followed by `End` unless the reply is a failure.
-fn add(lines: &mut Vec<u8>, reply: &Reply) {
-    let last = (!matches!(reply, Reply::Failure(_))).then_some(&Reply::End);
-    for reply in std::iter::once(reply).chain(last) {
-        lines::append(lines, reply).expect("replies are always serializable");
+/// Appends all replies to a request, and its end.
+fn add(lines: &mut Vec<u8>, (replies, done): (Vec<Reply>, Result<(), Failure>)) {
+    let last = done.map_or_else(Reply::Failure, |()| Reply::End);
+    for reply in replies.iter().chain([&last]) {
+        append_reply(lines, reply);
     }
 }
 
@@ -289,7 +299,7 @@ async fn serve_request(
                         // actual cause instead.
                         pending::<()>().await;
                     }
-                    lines::append_reply(&mut together, &reply)?;
+                    append_reply(&mut together, &reply);
                     next = replies.try_recv().ok();
                 }
                 writer.write_all(&together).await?;

@@ -5,7 +5,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_platform::sys;
@@ -21,10 +21,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::info;
 
+use super::announcement::announce;
+use super::declaration::{Operation, Request};
 use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
 use super::handles::{NodeHandles, REPLY_QUEUE};
-use super::protocol::{Blob, Failure, OUTDATED, Reply, Request};
+use super::protocol::{
+    Blob, Failure, Family, FindDecoder, Nothing, OUTDATED, Reply, ReplyType, WrittenDoc,
+};
 use super::{blob_stream, dev, lines, socket, traces};
 
 /// Maximum time a command waits for another command that has the data directory open.
@@ -38,21 +42,11 @@ const PING_AFTER: Duration = Duration::from_secs(2);
 /// Time that the node has to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What this process says before its first change.
-static ANNOUNCEMENT: Mutex<Option<String>> = Mutex::new(None);
+/// Extra time to wait for a reply after the request's own deadline.
+pub const REPLY_GRACE: Duration = Duration::from_secs(1);
 
-/// Has this process print `line` to stderr before it changes anything.
-pub fn announce_changes(line: String) {
-    *ANNOUNCEMENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(line);
-}
-
-/// Prints that line now, unless it has been printed.
-pub fn announce() {
-    if let Some(line) = ANNOUNCEMENT.lock().unwrap_or_else(PoisonError::into_inner).take() {
-        // The command must not fail for a closed stderr.
-        let _ = writeln!(sys::stderr(), "{line}");
-    }
-}
+/// The request of [`crate::operations::node::Ping`].
+const PING: &[u8] = b"{\"request\":\"ping\"}\n";
 
 /// A session with a node that executes requests.
 #[derive(Debug)]
@@ -74,13 +68,16 @@ pub struct Remote {
     starting: Option<(u32, u64)>,
     /// Whether the current request changes anything.
     changing: bool,
+    /// The documents that may answer the current request.
+    expected: FindDecoder,
 }
 
 impl Remote {
     /// Returns the next reply, skipping startup progress reports.
     async fn next(&mut self) -> Result<Option<Reply>, Failure> {
+        let expected = self.expected;
         loop {
-            match self.wait(async |stream| lines::read_reply(stream).await).await? {
+            match self.wait(async |stream| lines::read_reply(stream, expected).await).await? {
                 Some(Reply::Starting { percent }) => {
                     let times = self.starting.map_or(0, |(times, _)| times) + 1;
                     self.starting = Some((times, percent));
@@ -144,8 +141,14 @@ impl Session {
         loop {
             if let Some(stream) = socket::connect(data).map_err(|e| unreachable(data, &e))? {
                 let (data, stream) = (data.to_owned(), Box::new(BufReader::new(stream)));
-                let mut remote =
-                    Remote { data, stream, skip_pings: false, starting: None, changing: false };
+                let mut remote = Remote {
+                    data,
+                    stream,
+                    skip_pings: false,
+                    starting: None,
+                    changing: false,
+                    expected: Nothing::find_decoder,
+                };
                 if let Some(line) = preamble.take() {
                     remote.wait(async |stream| stream.write_all(line.as_bytes()).await).await?;
                     // A node of an earlier version closes the connection.
@@ -202,7 +205,14 @@ impl Session {
     }
 
     /// Sends a request. All of its replies must be read before the next request is sent.
-    pub async fn ask(&mut self, request: Request) -> Result<(), Failure> {
+    pub fn ask(
+        &mut self,
+        request: impl Into<Request>,
+    ) -> impl Future<Output = Result<(), Failure>> {
+        self.ask_any(request.into())
+    }
+
+    async fn ask_any(&mut self, request: Request) -> Result<(), Failure> {
         *self.changing() = request.changes();
         if request.changes() {
             announce();
@@ -210,16 +220,37 @@ impl Session {
         self.send(request).await.map_err(|failure| self.with_outcome(failure))
     }
 
-    /// Sends a request, and returns the last of its replies.
-    pub async fn last_reply(&mut self, request: Request) -> Result<Option<Reply>, Failure> {
+    /// Sends an operation, and returns the last of its replies. Fails if it has none.
+    pub async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Reply, Failure> {
+        self.last(operation).await?.ok_or_else(ended)
+    }
+
+    /// Sends a request, and returns the last of its replies that have the type `R`.
+    pub async fn last<R: ReplyType>(
+        &mut self,
+        request: impl Into<Request>,
+    ) -> Result<Option<R>, Failure> {
         self.ask(request).await?;
         self.drain().await
     }
 
-    async fn drain(&mut self) -> Result<Option<Reply>, Failure> {
+    /// Sends a request, and returns its replies that have the type `R`.
+    pub async fn all<R: ReplyType>(
+        &mut self,
+        request: impl Into<Request>,
+    ) -> Result<Vec<R>, Failure> {
+        self.ask(request).await?;
+        let mut all = Vec::new();
+        while let Some(reply) = self.next().await? {
+            all.extend(reply.take());
+        }
+        Ok(all)
+    }
+
+    async fn drain<R: ReplyType>(&mut self) -> Result<Option<R>, Failure> {
         let mut last = None;
         while let Some(reply) = self.next().await? {
-            last = Some(reply);
+            last = reply.take().or(last);
         }
         Ok(last)
     }
@@ -245,8 +276,9 @@ impl Session {
         match self {
             Session::Remote(remote) => {
                 // Cluster requests have their own timeout, so they need no liveness pings.
-                remote.skip_pings = matches!(request, Request::Cluster { .. });
-                remote.wait(async |stream| lines::write_request(stream, &request).await).await
+                remote.skip_pings = request.family() == Family::Cluster;
+                remote.expected = request.expected_replies();
+                remote.wait(async |stream| lines::write_request(stream, request).await).await
             }
             Session::Local(local) => {
                 let (sender, receiver) = mpsc::channel(REPLY_QUEUE);
@@ -262,18 +294,19 @@ impl Session {
         &mut self,
         key: Blob,
         source: &mut blob_stream::Pieces,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<WrittenDoc, Failure> {
         announce();
         match self {
             Session::Remote(remote) => {
                 remote.skip_pings = true;
-                let sent =
-                    lines::write_request(&mut remote.stream, &Request::PutLong { key }).await;
+                remote.expected = WrittenDoc::find_decoder;
+                let request = serde_json::json!({ "request": "put_long", "key": key });
+                let sent = lines::write(&mut remote.stream, &request).await;
                 sent.map_err(|error| broken(&error))?;
                 blob_stream::send_blob(source, &mut remote.stream).await?;
             }
             Session::Local(local) => {
-                return blob_stream::put(&local.handles, key, source).await.map(Reply::Written);
+                return blob_stream::put(&local.handles, key, source).await;
             }
         }
         self.drain().await?.ok_or_else(ended)
@@ -419,8 +452,8 @@ async fn answers(data: &Path) -> Option<bool> {
     let Ok(Some(stream)) = socket::connect(data) else { return Some(false) };
     let mut stream = BufReader::new(stream);
     let ping = async {
-        lines::write(&mut stream, &Request::Ping).await?;
-        lines::read::<Reply>(&mut stream).await
+        stream.write_all(PING).await?;
+        lines::read_reply(&mut stream, Nothing::find_decoder).await
     };
     let reply = timeout(PING_TIMEOUT, ping).await.ok()?;
     Some(matches!(reply, Ok(Some(_))))
@@ -466,6 +499,12 @@ fn not_responding(data: &Path) -> Failure {
 fn broken(error: &io::Error) -> Failure {
     let message =
         format!("lost the connection to the running node: {error}; check its log for the cause");
+    Failure::unreachable(message).unanswered()
+}
+
+/// Returns the failure for a running node that does not reply in time.
+pub fn no_reply() -> Failure {
+    let message = "the running node did not answer in time: is it stopped, or overloaded?";
     Failure::unreachable(message).unanswered()
 }
 

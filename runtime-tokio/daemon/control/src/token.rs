@@ -20,14 +20,12 @@ use quorate_runtime_tokio::node::read::{Item, Keys, Value};
 use quorate_runtime_tokio::rollout::store::PREFIX;
 use serde::{Deserialize, Serialize};
 
-use super::audit;
 use super::date::{now_ms, utc};
 use super::failures::write_failure;
-use super::handles::{NodeHandles, Replies, send};
+use super::handles::NodeHandles;
 use super::owner::Owner;
-use super::protocol::properties::Audit;
-use super::protocol::token::{TokenAnswer, TokenDoc, TokenRequest};
-use super::protocol::{Failure, Reply};
+use super::protocol::Failure;
+use super::protocol::token::TokenDoc;
 
 /// The prefix of Quorate's reserved keys. Over HTTP, only the node's owner can access them.
 const RESERVED: &str = ".quorate/";
@@ -38,8 +36,6 @@ const ID_DIGITS: usize = 8;
 const SECRET_DIGITS: usize = 64;
 /// Maximum number of tokens per store, including expired ones.
 const MAX_TOKENS: usize = 4_096;
-/// Maximum length of a token's name, in bytes.
-const MAX_NAME_BYTES: usize = 256;
 
 /// The stored record of a token: its hash and its permissions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,66 +48,12 @@ struct TokenRecord {
     issuer: Option<String>,
 }
 
-pub(super) async fn answer(
-    handles: &NodeHandles,
-    request: TokenRequest,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    match request {
-        TokenRequest::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate } => {
-            let created_ms = now_ms();
-            let expires_ms = lifetime_ms.map(|lifetime_ms| created_ms.saturating_add(lifetime_ms));
-            let id = free_id(handles).await?;
-            let subject = format!("{id} {name}");
-            let audited = Audit { action: "create token", subject, frequent: false };
-            let token = TokenDoc {
-                id,
-                name,
-                prefix,
-                read_only,
-                write_only,
-                admin,
-                invalid_here: false,
-                created_ms,
-                expires_ms,
-                rate,
-            };
-            let created = audit::around(handles, Some(audited), create(handles, token)).await;
-            send(replies, Reply::Token(created?)).await
-        }
-        TokenRequest::List => {
-            for token in all(&handles.node).await? {
-                send(replies, Reply::Token(TokenAnswer::Listed(token))).await?;
-            }
-            Ok(())
-        }
-        TokenRequest::Revoke { id } => {
-            // Accept a whole token too: an operator who finds a leaked token has all of it.
-            let whole = id.trim().strip_prefix(MARK).and_then(|rest| rest.split('_').next());
-            let id = whole.unwrap_or(id.trim());
-            let found = all(&handles.node).await?.into_iter().find(|token| token.id == id);
-            let Some(TokenDoc { id, name, .. }) = found else {
-                let message = "this store has no token with that id: `quorate token list` shows its tokens. \
-                     Each secondary store has its own, selected with `--store`";
-                return Err(Failure::not_found(message));
-            };
-            let deleted = handles.node.delete(key(&id).as_bytes()).await;
-            deleted.map_err(|error| write_failure(handles, error))?;
-            send(replies, Reply::Token(TokenAnswer::Revoked { id, name })).await
-        }
-        TokenRequest::Owner { replace } => {
-            let owner = owner_of(handles)?;
-            let token = if replace { owner.replace() } else { owner.token() }?;
-            send(replies, Reply::Token(TokenAnswer::Owner { token })).await
-        }
-        TokenRequest::SignIn { token } => {
-            let (url, code) = owner_of(handles)?.create_code(token)?;
-            send(replies, Reply::Token(TokenAnswer::SignIn { url, code })).await
-        }
-    }
+/// Returns the id in `text`, which may be a whole token: an operator who finds a leaked one has all of it.
+pub(super) fn id_of(text: &str) -> &str {
+    text.trim().trim_start_matches(MARK).split('_').next().unwrap_or_default()
 }
 
-fn owner_of(handles: &NodeHandles) -> Result<&Owner, Failure> {
+pub(super) fn owner_of(handles: &NodeHandles) -> Result<&Owner, Failure> {
     let message = "the owner's token is for all stores of a running node: leave out `--store`";
     handles.owner.as_ref().ok_or_else(|| Failure::usage(message))
 }
@@ -230,37 +172,30 @@ pub fn token_in(text: &str) -> Option<&str> {
     marks.find_map(|(at, _)| parts(text.get(at..at + length)?).map(|(id, _)| id))
 }
 
-async fn create(handles: &NodeHandles, token: TokenDoc) -> Result<TokenAnswer, Failure> {
-    let TokenDoc { id, name, expires_ms, .. } = token.clone();
-    if name.is_empty() || name.len() > MAX_NAME_BYTES {
-        let message = format!("a token's name must be 1 to {MAX_NAME_BYTES} bytes long");
-        return Err(Failure::usage(message));
-    }
-    if token.read_only && token.write_only {
-        let message = "a token cannot be both read-only and write-only";
-        return Err(Failure::usage(message));
-    }
-    let is_restricted = token.read_only || token.write_only || !token.prefix.0.is_empty();
-    if token.admin && (is_restricted || handles.first.is_some()) {
-        let message = "an admin token has every right of the node's owner, so it cannot be \
-                       read-only, write-only, or limited to a prefix or a secondary store";
-        return Err(Failure::usage(message));
-    }
+/// Stores a new token with these permissions, and returns all of it.
+pub(super) async fn issue(handles: &NodeHandles, token: TokenDoc) -> Result<String, Failure> {
     if is_reserved(&token.prefix.0) {
         let message = format!("a token cannot grant access to keys that begin with `{RESERVED}`");
         return Err(Failure::usage(message));
     }
+
+    let id = token.id.clone();
     let whole = format!("{MARK}{id}_{}", Hash(secret()));
     let issuer = token.admin.then(|| issuer_of(&handles.node));
     let record = TokenRecord { hash: hash_of(&handles.node, &whole, &token), token, issuer };
     let value = serde_json::to_vec(&record).expect("serialization failed");
     let put = Change::Put { key: key(&id).into(), value: value.into() };
     handles.node.write(vec![put]).await.map_err(|error| write_failure(handles, error))?;
-    Ok(TokenAnswer::Created { id, name, token: whole, expires_ms })
+    Ok(whole)
+}
+
+pub(super) async fn revoke(handles: &NodeHandles, id: &str) -> Result<(), Failure> {
+    let deleted = handles.node.delete(key(id).as_bytes()).await;
+    deleted.map(drop).map_err(|error| write_failure(handles, error))
 }
 
 /// Returns an unused token id. Fails if the token limit has been reached.
-async fn free_id(handles: &NodeHandles) -> Result<String, Failure> {
+pub(super) async fn free_id(handles: &NodeHandles) -> Result<String, Failure> {
     let all = all(&handles.node).await?;
     if all.len() >= MAX_TOKENS {
         let message = format!("the limit of {MAX_TOKENS} tokens has been reached: revoke some");
@@ -285,15 +220,14 @@ pub(super) async fn revoke_again(
     valid: &BTreeSet<String>,
 ) -> Result<(), Failure> {
     for id in ids(&handles.node).await?.difference(valid) {
-        let deleted = handles.node.delete(key(id).as_bytes()).await;
-        deleted.map_err(|error| write_failure(handles, error))?;
+        revoke(handles, id).await?;
         tracing::info!(id, "revoked a token again, because its revocation was discarded");
     }
     Ok(())
 }
 
 /// Returns all tokens, including expired ones, ordered by id.
-async fn all(node: &Node) -> Result<Vec<TokenDoc>, Failure> {
+pub(super) async fn all(node: &Node) -> Result<Vec<TokenDoc>, Failure> {
     let keys = Keys { prefix: TOKENS.into(), from: None, to: None };
     let snapshot = node.snapshot().await?;
     let (mut tokens, mut after) = (Vec::new(), None::<Vec<u8>>);

@@ -29,7 +29,7 @@ pub(super) async fn accept_preamble(
     let Some(value) = line.strip_prefix(PREAMBLE.as_bytes()) else { return Ok(None) };
     let (parent, length) = (str::from_utf8(value).ok().and_then(TraceParent::parse), line.len());
     reader.consume(length);
-    lines::write(writer, &Reply::End).await?;
+    lines::write_reply(writer, &Reply::End).await?;
     Ok(parent.and_then(|parent| trace::tracer()?.request(Some(parent), "command")))
 }
 

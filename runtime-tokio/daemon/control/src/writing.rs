@@ -1,7 +1,6 @@
-//! Converts write requests into store changes, and applies them.
+//! Checks changes to the keys of a store, and applies them.
 
 use bytes::Bytes;
-use quorate_bulk::required_changes::set_counter;
 use quorate_core::entry::{Link, MAX_BODY_BYTES, MAX_OPS};
 use quorate_core::hash::Hash;
 use quorate_core::machine::bug;
@@ -15,18 +14,17 @@ use quorate_runtime_tokio::node::read::Value;
 use super::failures::write_failure;
 use super::handles::NodeHandles;
 use super::import::missing_values;
-use super::protocol::{BatchChange, Blob, Failure, Request, WrittenDoc};
+use super::protocol::{Failure, WrittenDoc};
 use super::token::{is_reserved, reserved};
 
-/// Executes a write request. If `expected` is given, the write succeeds only if that key still has
-/// those heads.
+/// Writes `changes` for a caller that bypasses [`crate::execute`]. If `expected` is given, the write succeeds only if
+/// that key still has those heads.
 pub async fn change(
     handles: &NodeHandles,
-    request: Request,
+    changes: Vec<Change>,
     expected: Option<(&[u8], &[Hash])>,
 ) -> Result<WrittenDoc, Failure> {
-    is_open(handles, &request)?;
-    let Ok(changes) = changes(request) else { unreachable!("the request is not a write to a key") };
+    check_writable(handles)?;
     let expected = expected.map(|(key, heads)| Change::Expect {
         key: Bytes::copy_from_slice(key),
         heads: heads.to_vec(),
@@ -34,70 +32,25 @@ pub async fn change(
     write(handles, expected.into_iter().chain(changes).collect()).await
 }
 
-/// Checks that the store is open for writes and that the request's key is not reserved.
-pub(super) fn may_write(handles: &NodeHandles, request: &Request) -> Result<(), Failure> {
-    is_open(handles, request)?;
-    match request {
-        Request::Put { key, .. } if is_reserved(&key.0) => Err(reserved(&key.0)),
-        _ => Ok(()),
-    }
+pub(super) fn check_writable(handles: &NodeHandles) -> Result<(), Failure> {
+    check_has_joined(handles)?;
+    check_not_closed(handles)
 }
 
-/// Fails if the request is a write and the store is closed.
-pub(super) fn is_open(handles: &NodeHandles, request: &Request) -> Result<(), Failure> {
-    if let Some(joining) = &handles.joining
-        && joining.is_alone()
-        && (request.changes() || matches!(request, Request::Cluster { .. } | Request::App { .. }))
-    {
-        let progress = joining.progress().unwrap_or_default();
-        let message = format!("this node has not joined its mesh yet. It is {progress}");
-        return Err(Failure::unreachable(message));
-    }
-    match handles.closed.as_ref().filter(|_| request.writes()) {
+pub(super) fn check_has_joined(handles: &NodeHandles) -> Result<(), Failure> {
+    let Some(joining) = handles.joining.as_ref().filter(|it| it.is_alone()) else { return Ok(()) };
+    let progress = joining.progress().unwrap_or_default();
+    Err(Failure::unreachable(format!("this node has not joined its mesh yet. It is {progress}")))
+}
+
+pub(super) fn check_not_closed(handles: &NodeHandles) -> Result<(), Failure> {
+    match &handles.closed {
         Some(why) => Err(Failure::refused(format!("{why}: it is read-only"))),
         None => Ok(()),
     }
 }
 
-/// Returns the changes of a write request, or gives the request back if it is not a write.
-pub(super) fn changes(request: Request) -> Result<Vec<Change>, Request> {
-    Ok(vec![match request {
-        Request::Put { key, value } => Change::Put { key: key.0.into(), value: value.0.into() },
-        Request::Delete { key } => Change::Delete { key: key.0.into() },
-        Request::CounterAdd { key, delta } => Change::Add { key: key.0.into(), delta },
-        Request::CounterSet { key, value } => return Ok(set_counter(key.0.into(), value)),
-        Request::SetAdd { key, member } => {
-            Change::SetAdd { key: key.0.into(), member: member.0.into() }
-        }
-        Request::SetRemove { key, member } => {
-            Change::SetRemove { key: key.0.into(), member: member.0.into() }
-        }
-        Request::SetChange { key, add, remove } => {
-            let key = Bytes::from(key.0);
-            let add = add.into_iter().map(|member| (true, member));
-            let all = add.chain(remove.into_iter().map(|member| (false, member)));
-            let change = |(adds, Blob(member)): (bool, Blob)| match (key.clone(), member.into()) {
-                (key, member) if adds => Change::SetAdd { key, member },
-                (key, member) => Change::SetRemove { key, member },
-            };
-            return Ok(all.map(change).collect());
-        }
-        Request::Batch { changes } => return Ok(changes.into_iter().map(of_batch).collect()),
-        other => return Err(other),
-    }])
-}
-
-fn of_batch(change: BatchChange) -> Change {
-    let key = Bytes::from(change.key().0.clone());
-    match change {
-        BatchChange::Put { value, .. } => Change::Put { key, value: value.0.into() },
-        BatchChange::Delete { .. } => Change::Delete { key },
-        BatchChange::CounterAdd { delta, .. } => Change::Add { key, delta },
-        BatchChange::SetAdd { member, .. } => Change::SetAdd { key, member: member.0.into() },
-        BatchChange::SetRemove { member, .. } => Change::SetRemove { key, member: member.0.into() },
-    }
-}
-
+/// Writes `changes` to a store that is known to be open.
 pub(super) async fn write(
     handles: &NodeHandles,
     changes: Vec<Change>,

@@ -1,239 +1,233 @@
-//! Handles `quorate zone` requests: inviting standby zones, becoming a standby zone or zone
-//! witness, and promoting a standby zone when the primary site is lost.
+//! The status of an application across its zones, for `quorate zone status` and `quorate doctor`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use data_encoding::HEXLOWER;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use quorate_app_host::registry::Registry;
-use quorate_app_host::zones::ZoneTicket;
-use quorate_core::apps::definition::Definition;
+use quorate_app_host::zones::{STOPPED_THERE, VOID_TICKET, is_reachable};
+use quorate_core::apps::definition::federation::{PartitionPolicy, ZoneSettings};
 use quorate_core::apps::record::View;
 use quorate_core::apps::values::Name;
-use quorate_core::apps::zone::ZoneId;
-use quorate_core::apps::zone::witness::Terms;
-use quorate_core::procedures::zones::{self, Invitation};
-use quorate_core::procedures::{self, Refusal, ShortIds};
-use quorate_runtime_tokio::host::secret;
-use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
-use tokio::time::{Instant, sleep};
+use quorate_core::apps::zone::{Zone, ZoneId};
 
-use super::handles::{NodeHandles, Replies, send};
-use super::protocol::zone::{ZoneAnswer, ZoneRequest};
-use super::protocol::{Code, Failure, Reply};
-use super::refusals::{failure, only_witness, procedure_failure, refusal};
-use status::document;
-pub(super) use status::examine;
+use crate::date::{now_ms, utc};
+use crate::handles::NodeHandles;
+use crate::protocol::CheckDoc;
+use crate::protocol::zone::{FollowedDoc, OtherDoc, WitnessDoc, ZoneDoc, ZoneState};
 
-mod promote;
-mod status;
+/// Maximum number of applications listed in the `zones` check.
+const MAX_LISTED: usize = 4;
+/// Time in which another zone must accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout of each cluster request.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Time allowed for the primary zone to adopt a witness, in addition to two lease renewals.
-const WITNESS_TIMEOUT: Duration = Duration::from_secs(20);
-/// Interval between polls of the registry while waiting for another zone or node.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-pub(super) async fn answer(
-    handles: &NodeHandles,
-    request: ZoneRequest,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    let registry = Registry::new(handles.node.cluster().with_timeout(TIMEOUT));
-    let handler = Zones { handles, registry, replies };
-    match request {
-        ZoneRequest::Invite { name } => handler.invite(&name).await,
-        ZoneRequest::Follow { ticket, definition } => handler.follow(&ticket, definition).await,
-        ZoneRequest::Witness { ticket, terms } => handler.witness(&ticket, terms).await,
-        ZoneRequest::Part { name } => handler.part(&name).await,
-        ZoneRequest::Status { name } => handler.status(name.as_ref()).await,
-        ZoneRequest::Promote { name, yes, lossless } => handler.promote(&name, yes, lossless).await,
-    }
-}
-
-struct Zones<'a> {
-    handles: &'a NodeHandles,
-    registry: Registry,
-    replies: &'a Replies,
-}
-
-impl Zones<'_> {
-    async fn send(&self, answer: ZoneAnswer) -> Result<(), Failure> {
-        send(self.replies, Reply::Zone(answer)).await
-    }
-
-    fn failed(&self, name: &Name, error: &ClusterError) -> Failure {
-        failure(self.handles.node.id(), name.as_str(), None, error)
-    }
-
-    async fn view(&self, name: &Name) -> Result<View, Failure> {
-        self.registry.view().await.map_err(|error| self.failed(name, &error))
-    }
-
-    /// Returns this cluster's zone id.
-    async fn own(&self, name: &Name) -> Result<ZoneId, Failure> {
-        let failed = |error: ClusterError| self.failed(name, &error);
-        let status = self.handles.node.cluster().status().await.map_err(failed)?;
-        let id = status.cluster.ok_or_else(|| failed(Error::NoCluster.into()))?;
-        Ok(ZoneId(id.0))
-    }
-
-    fn procedure_failed(&self, name: &Name, error: procedures::Error<Failure>) -> Failure {
-        match error {
-            procedures::Error::Refused(Refusal::Missing) => missing(name),
-            error => procedure_failure(self.handles.node.id(), name, error, &ShortIds),
-        }
-    }
-
-    async fn invite(&self, name: &Name) -> Result<(), Failure> {
-        let own = self.own(name).await?;
-        let invited = zones::invite(&self.registry, name, own, &HEXLOWER.encode(&secret())).await;
-        let secret = invited.map_err(|error| self.procedure_failed(name, error))?;
-        // In a newly created cluster, this node may not have announced itself yet.
-        let until = Instant::now() + TIMEOUT;
-        let gates = loop {
-            let gates = self.apps()?.gates(&self.view(name).await?).await;
-            if !gates.is_empty() || Instant::now() >= until {
-                break gates;
-            }
-            sleep(POLL_INTERVAL).await;
-        };
-        if gates.is_empty() {
-            return Err(Failure::refused(
-                "no node of this cluster runs applications: start one with `quorate up --apps`",
-            ));
-        }
-        let pass = ZoneTicket { app: name.clone(), secret, zone: own, gates };
-        self.send(ZoneAnswer::Ticket { ticket: pass.to_string() }).await
-    }
-
-    fn apps(&self) -> Result<&quorate_app_host::Apps, Failure> {
-        self.handles.apps.as_ref().ok_or_else(|| {
-            Failure::refused(
-                "this node does not run applications: run the command on one that does, or start \
-                 this node with `quorate up --apps`",
-            )
-        })
-    }
-
-    async fn follow(
-        &self,
-        ticket: &str,
-        mut definition: Option<Box<Definition>>,
-    ) -> Result<(), Failure> {
-        if let Some(definition) = &mut definition {
-            Box::pin(crate::app::env_files::seal(self.handles, self.replies, definition)).await?;
-        }
-        let name = self.join(ticket, definition, None).await?;
-        self.done(&name, "follows").await
-    }
-
-    /// Makes this zone the application's witness, and replies once the primary zone runs under its
-    /// leases.
-    async fn witness(&self, ticket: &str, terms: Terms) -> Result<(), Failure> {
-        terms.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
-        let name = self.join(ticket, None, Some(terms)).await?;
-        let until =
-            Instant::now() + WITNESS_TIMEOUT + Duration::from_millis(2 * terms.renewal_ms());
-        while Instant::now() < until {
-            let view = self.view(&name).await?;
-            if view.app(&name).and_then(|app| app.zone.as_ref()?.witnessed()).is_some() {
-                return self.done(&name, "witnesses").await;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        self.registry.remove_app(&name).await.map_err(|error| self.failed(&name, &error))?;
-        let message = format!(
-            "nothing was changed: the primary zone of `{name}` already has another witness (see \
-             `quorate zone status {name}` there), runs an older version, or cannot reach this \
-             zone at its nodes' advertised addresses (`--advertise`)"
+/// Runs the `zones` check against this node's local replica of the registry. Returns `None` if no
+/// application has zones.
+pub(crate) async fn examine(handles: &NodeHandles) -> Option<CheckDoc> {
+    let view = Registry::new(handles.node.cluster()).heard().await.ok()?;
+    let mut count = 0;
+    let mut warnings =
+        Vec::from_iter(unreachable(handles, &view).await.into_iter().map(|(_, why)| why));
+    for (name, app) in view.apps() {
+        let Some(zone) = &app.zone else { continue };
+        count += 1;
+        warnings.extend(
+            document(handles, &view, name, zone).warning.map(|text| format!("{name}: {text}")),
         );
-        Err(Failure::new(Code::TimedOut, message))
     }
-
-    /// Registers the application from a zone ticket in this cluster: as a standby zone or, if
-    /// `witnesses` is given, as a witness on those terms.
-    async fn join(
-        &self,
-        ticket: &str,
-        definition: Option<Box<Definition>>,
-        witnesses: Option<Terms>,
-    ) -> Result<Name, Failure> {
-        let pass: ZoneTicket = ticket.parse().map_err(Failure::usage)?;
-        let name = pass.app.clone();
-        let own = self.own(&name).await?;
-        if own == pass.zone {
-            return Err(refusal(&name, &Refusal::OwnTicket, &ShortIds));
-        }
-        let unreached = |why| {
-            let message = format!("the cluster that issued the ticket is not responding: {why}");
-            Failure::unreachable(message)
-        };
-        let met = self.apps()?.meet(&pass).await.map_err(unreached)?;
-        let invitation = Invitation {
-            name: name.clone(),
-            secret: pass.secret,
-            gates: pass.gates,
-            definition: met.definition(),
-            announcement: met.said,
-        };
-        let definition = definition.map(|it| *it);
-        let followed = zones::follow(&self.registry, own, invitation, definition, witnesses).await;
-        followed.map_err(|error| self.procedure_failed(&name, error))?;
-        Ok(name)
+    if warnings.len() > MAX_LISTED {
+        let more = warnings.len() - MAX_LISTED;
+        warnings.truncate(MAX_LISTED);
+        warnings.push(format!("and {more} more: `quorate zone status` lists them"));
     }
-
-    async fn part(&self, name: &Name) -> Result<(), Failure> {
-        zones::part(&self.registry, name)
-            .await
-            .map_err(|error| self.procedure_failed(name, error))?;
-        self.done(name, "parted").await
-    }
-
-    async fn done(&self, name: &Name, done: &str) -> Result<(), Failure> {
-        self.send(ZoneAnswer::Done { name: name.to_string(), done: done.to_owned() }).await
-    }
-
-    async fn status(&self, name: Option<&Name>) -> Result<(), Failure> {
-        let view = self.registry.view().await;
-        let view = view.map_err(|error| failure(self.handles.node.id(), "zones", None, &error))?;
-        let unreachable = status::unreachable(self.handles, &view).await;
-        let wanted = view.apps().filter(|(app_name, _)| name.is_none_or(|name| name == *app_name));
-        for (app_name, app) in wanted {
-            match &app.zone {
-                Some(zone) => {
-                    let mut doc = document(self.handles, &view, app_name, zone);
-                    let lost = unreachable.iter().find(|(id, _)| zone.gates.contains_key(id));
-                    doc.warning = doc.warning.or(lost.map(|(_, why)| why.clone()));
-                    self.send(ZoneAnswer::Zone(Box::new(doc))).await?;
-                }
-                None if name.is_some() => return Err(no_other_zones(app_name)),
-                None => {}
-            }
-        }
-        match name {
-            Some(name) if view.app(name).is_none() => Err(missing(name)),
-            _ => Ok(()),
-        }
-    }
+    (count > 0).then(|| match warnings.is_empty() {
+        true => CheckDoc::pass(
+            "zones",
+            format!("none of the {count} applications with zones needs attention in this zone"),
+        ),
+        false => CheckDoc::warn("zones", warnings.join("; ")),
+    })
 }
 
-fn missing(name: &Name) -> Failure {
-    let message = format!(
-        "there is no application `{name}`: `quorate app list` shows all applications, and \
-         `quorate zone follow TICKET` replicates one from another cluster"
-    );
-    Failure::not_found(message)
+/// Describes the other zones that a primary cannot reach. A dead standby cannot report its own lag.
+pub(crate) async fn unreachable(handles: &NodeHandles, view: &View) -> Vec<(ZoneId, String)> {
+    let Some(streams) = handles.joining.as_ref().map(|it| it.streams()) else { return Vec::new() };
+    let mut others = BTreeMap::new();
+    for zone in view.apps().filter_map(|(_, app)| app.zone.as_ref()).filter(|zone| zone.runs()) {
+        others
+            .extend(zone.gates.iter().filter(|(id, gates)| **id != zone.own && !gates.is_empty()));
+    }
+    let mut probes = Vec::new();
+    for (id, gates) in others {
+        let attempts: FuturesUnordered<_> =
+            gates.iter().map(|gate| is_reachable(streams, gate, CONNECT_TIMEOUT)).collect();
+        let finding = format!(
+            "the zone {:.10} is unreachable at {}, so a failover cannot rely on it: start its nodes, \
+             or see `quorate zone part`",
+            id.to_string(),
+            gates[0].address
+        );
+        probes.push(
+            async move { (!attempts.any(std::future::ready).await).then_some((*id, finding)) },
+        );
+    }
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// Describes the problem that needs an operator's attention, if there is one, with its remedy.
+fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Option<String> {
+    let promote = format!("`quorate zone promote {name}`");
+    if zone.is_witness() {
+        let text = "the primary zone is not running under this witness's leases, so automatic failover \
+             is not possible. Check that the two zones can reach each other";
+        return zone.witnessed().is_none().then(|| text.to_owned());
+    }
+    if zone.runs() {
+        return lease.is_some_and(|left| left.is_zero()).then(|| {
+            let others = match zone.is_fail_safe() {
+                true => "it is fail-safe, and not all other zones",
+                false => "neither the witness nor the other zones",
+            };
+            format!(
+                "{others} are renewing its lease. If they are \
+                 permanently lost, {promote} continues without them"
+            )
+        });
+    }
+    if zone.owns() {
+        return Some(format!(
+            "the program remains stopped in this zone until the other zone completes or cancels \
+             the handover. If that zone is lost, {promote} takes the application back"
+        ));
+    }
+    let Some((_, best)) = view.furthest(name) else {
+        return Some(match view.followed(name).next() {
+            None => format!(
+                "no node in this zone is replicating it. If this persists, `quorate app explain \
+                 {name}` shows which nodes are eligible"
+            ),
+            Some(_) => format!(
+                "no node in this zone has a complete replica yet, so this zone cannot be promoted. If the \
+                 primary zone is permanently lost, run `quorate app remove {name}` and restore a backup. \
+                 Applying the definition instead uses this zone's incomplete or damaged files"
+            ),
+        });
+    };
+    if zone.elected.is_some() && !zone.may_accede_with(best) {
+        return Some(format!(
+            "the node whose replica was within the witness's lag limit is down. Start it, or run \
+             {promote} to see what an older replica is missing"
+        ));
+    }
+    if best.why == VOID_TICKET {
+        return Some(format!(
+            "the primary zone has unlinked from this zone or removed the application. {}",
+            unlinked_remedy(name)
+        ));
+    }
+    if !view.followed(name).any(|(_, copy)| copy.is_current(now_ms()) || copy.why == STOPPED_THERE)
+    {
+        return Some(match best.silent_ms {
+            Some(since) => format!(
+                "the primary zone has not responded since {}. If it is lost, {promote} shows what \
+                 data would be lost, and takes over",
+                utc(since)
+            ),
+            None if !best.why.is_empty() => format!("no replica in this zone is keeping up with the primary zone: {}", best.why),
+            None => "no replica in this zone is keeping up with the primary zone. A large transfer \
+                 may be in progress, or a disk may hang: run `quorate doctor` on the replicas' nodes".to_owned(),
+        });
+    }
+    None
 }
 
 /// Returns what to do in a standby zone whose ticket the primary zone no longer accepts.
-fn unlinked_remedy(name: &Name) -> String {
+pub(crate) fn unlinked_remedy(name: &Name) -> String {
     format!(
         "Run `quorate app remove {name}` here. Then either follow a new ticket, or, if it no longer \
          runs there, apply its definition to continue from this zone's replica"
     )
 }
 
-fn no_other_zones(name: &Name) -> Failure {
-    refusal(name, &Refusal::NoOtherZones, &ShortIds)
+/// Describes a setting in `zones` that is not in effect.
+fn settings_warning(handles: &NodeHandles, settings: &ZoneSettings, zone: &Zone) -> Option<String> {
+    if zone.owns() && settings.needs_leases() && zone.witnessed().is_none() {
+        return Some(
+            "the partition policy is suspended until the other zones answer, so promoting one of them \
+             would cause split brain. If one is lost for good, run `quorate zone part` and invite the rest again".to_owned(),
+        );
+    }
+    if settings.on_partition == Some(PartitionPolicy::Coordinated) && zone.third_site().is_none() {
+        return Some("the policy `coordinated` acts as `fail-safe` until a third site runs `quorate zone witness`".to_owned());
+    }
+    let events = handles.events.as_ref().filter(|_| !settings.events.is_empty())?;
+    zone.peers().find_map(|(other, _)| {
+        Some(format!(
+            "no events arrive from zone {:.10}: {}",
+            other.to_string(),
+            events.zone_error(*other)?
+        ))
+    })
+}
+
+/// Builds an application's zone status.
+pub(crate) fn document(handles: &NodeHandles, view: &View, name: &Name, zone: &Zone) -> ZoneDoc {
+    let lease = handles.apps.as_ref().and_then(|apps| apps.lease(name));
+    let settings = view.app(name).and_then(|app| app.definition.zones.clone()).unwrap_or_default();
+    let on_partition = match zone.witnessed() {
+        None => PartitionPolicy::Autonomous,
+        Some(_) if zone.is_fail_safe() => PartitionPolicy::FailSafe,
+        Some(_) => PartitionPolicy::Coordinated,
+    };
+    let state = match () {
+        () if zone.runs() => ZoneState::Owns,
+        () if zone.owns() => ZoneState::Gives,
+        () if zone.is_witness() => ZoneState::Witnesses,
+        () if zone.elected.is_some() => ZoneState::Elected,
+        () if zone.wants.is_some() => ZoneState::Wants,
+        () => ZoneState::Follows,
+    };
+    let others = zone.gates.iter().filter(|(other, _)| **other != zone.own);
+    ZoneDoc {
+        name: name.to_string(),
+        state,
+        zone: zone.own.to_string(),
+        owner: zone.claim.zone.to_string(),
+        epoch: zone.claim.epoch,
+        warning: warning(view, name, zone, lease)
+            .or_else(|| settings_warning(handles, &settings, zone)),
+        on_partition,
+        services: settings.services.iter().map(ToString::to_string).collect(),
+        events: settings.events.iter().map(ToString::to_string).collect(),
+        others: others
+            .map(|(other, gates)| OtherDoc {
+                zone: other.to_string(),
+                addresses: gates.iter().map(|gate| gate.address.clone()).collect(),
+            })
+            .collect(),
+        copies: view
+            .followed(name)
+            .map(|(node, followed)| FollowedDoc {
+                node: node.to_string(),
+                whole: followed.claim.is_some(),
+                current: followed.is_current(now_ms()),
+                lag_ms: followed.lag_ms(now_ms()),
+                changes: followed.reach().1,
+                at_ms: followed.at_ms,
+                silent_ms: followed.silent_ms,
+                left_ms: followed.left_ms,
+                why: followed.why.clone(),
+                aside: followed.aside.clone(),
+            })
+            .collect(),
+        witness: zone.third_site().map(|witness| WitnessDoc {
+            zone: witness.zone.to_string(),
+            watches: zone.witnessed().is_some(),
+            ttl_ms: witness.terms.ttl.0,
+            lag_ms: witness.terms.lag.0,
+            lease_ms: lease.filter(|_| zone.owns()).map(|left| left.as_millis() as u64),
+        }),
+    }
 }

@@ -15,7 +15,7 @@ use quorate_control::access::{
     resource,
 };
 use quorate_control::audit::{self, Initiator};
-use quorate_control::protocol::cluster::ClusterRequest;
+use quorate_control::declaration::Operation;
 use quorate_control::protocol::properties::Audit;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::sorted::SortedSet;
@@ -342,13 +342,13 @@ impl Access {
             .await;
     }
 
-    /// Logs a call's result as the other listeners log that of `request`, which has the same effect.
+    /// Logs a call's result as the other listeners log that of `operation`, which has the same effect.
     pub(crate) fn audit_as<T>(
         &self,
-        request: &ClusterRequest,
+        operation: &impl Operation,
         result: Result<T, Status>,
     ) -> Result<T, Status> {
-        if let Some(change) = request.properties().audit {
+        if let Some(change) = operation.properties().audit {
             self.written.note(&change.subject);
             let (by, token, name) = self.caller.log_fields();
             let _span = tracing::info_span!("etcd", by, token, name).entered();

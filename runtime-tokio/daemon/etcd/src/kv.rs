@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_control::access::budget::{self, Reservation};
-use quorate_control::protocol::cluster::ClusterRequest;
+use quorate_control::operations::registry::Compact;
 use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Refusal, Relation, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -329,7 +329,7 @@ pub(crate) async fn compact(
     let revision =
         u64::try_from(request.revision).map_err(|_| status(kv::Error::Compacted { oldest: 0 }))?;
     let reply = backend.execute(kv::Command::Compact(revision)).await;
-    let reply = access.audit_as(&ClusterRequest::Compact { revision }, reply)?;
+    let reply = access.audit_as(&Compact { revision }, reply)?;
     Ok(HeaderResponse { header: Some(backend.header(reply.revision)) })
 }
 

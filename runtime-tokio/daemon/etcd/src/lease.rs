@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, FuturesOrdered, StreamExt};
-use quorate_control::protocol::cluster::ClusterRequest;
+use quorate_control::operations::registry::Revoke;
 use quorate_core::registry::{Query, Reply as RegistryReply};
 use quorate_etcd_admin::condition::Effect;
 use quorate_runtime_tokio::node::cluster::{Read, Refusal, kv};
@@ -68,7 +68,7 @@ pub(crate) async fn revoke(
     access.uses_leases(backend, [lease]).await?;
     let revoke = quorate_core::registry::Command::Revoke { lease };
     let done = backend.cluster.request(quorate_core::cluster::Request::Change(revoke)).await;
-    let done = access.audit_as(&ClusterRequest::Revoke { lease }, done.map_err(status))?;
+    let done = access.audit_as(&Revoke { lease }, done.map_err(status))?;
     let RegistryReply::Done { revision } = done else { return Err(errors::stopped()) };
     Ok(HeaderResponse { header: Some(backend.header(revision)) })
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_control::protocol::Failure;
+use quorate_control::protocol::{Failure, Membership};
 use quorate_control::report;
 use quorate_etcd_admin::condition::{Expected, Start};
 use quorate_runtime_tokio::node::cluster::{MemberRole, Read, Role};
@@ -122,7 +122,7 @@ async fn is_outside(backend: &Backend) -> bool {
 async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
     let status = backend.handles.node.quick_status().await?;
     let status = report::status(&backend.handles, status);
-    if status.standing == "removed" || status.reaches_nobody {
+    if status.standing == Membership::Removed || status.reaches_nobody {
         return Err(Failure::refused(REMOVED));
     }
     let is_marked = removal::is_marked(backend, backend.me()).await?;

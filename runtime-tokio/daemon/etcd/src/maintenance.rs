@@ -1,12 +1,13 @@
 //! The Maintenance service, apart from snapshots.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
 use quorate_control::access::Permission;
 use quorate_control::cluster::incomplete;
-use quorate_control::protocol::Reply as ControlReply;
-use quorate_control::protocol::cluster::ClusterRequest;
+use quorate_control::execute;
+use quorate_control::operations::cluster::TransferLeader;
 use quorate_etcd_admin::condition::{Alarm, Condition};
 use quorate_runtime_tokio::node::cluster::{MemberRole, Read, Role, kv};
 use tonic::Status;
@@ -26,7 +27,7 @@ use crate::{members, records};
 pub const VERSION: &str = "3.6.0";
 
 /// Time for a transfer of the leadership, as for any request to etcd.
-const TRANSFER_TIMEOUT_MS: u64 = 7_000;
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The values of [`AlarmRequest::action`].
 const LIST: i32 = 0;
@@ -154,10 +155,9 @@ pub(crate) async fn move_leader(
         .filter(|it| it.seat == MemberRole::Voter);
     let target =
         target.ok_or_else(|| Status::failed_precondition("etcdserver: bad leader transferee"))?;
-    let transfer = ClusterRequest::TransferLeader { to: Some(target.node.to_string()) };
-    let transfer =
-        quorate_control::cluster::answer(&backend.handles, TRANSFER_TIMEOUT_MS, transfer);
-    if let ControlReply::Failure(why) = Box::pin(access.initiator().scope(transfer)).await {
+    let transfer = TransferLeader { to: Some(target.node.to_string()) };
+    let transfer = execute::call(&backend.handles, TRANSFER_TIMEOUT, transfer);
+    if let Err(why) = Box::pin(access.initiator().scope(transfer)).await {
         return Err(Status::unavailable(format!("quorate: {why}")));
     }
     Ok(HeaderResponse { header: Some(backend.local_header()) })

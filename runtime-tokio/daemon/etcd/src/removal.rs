@@ -4,15 +4,13 @@
 //! request leaves a mark in the main store, which reaches all of them.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use quorate_control::execute::execute;
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::execute::collect;
+use quorate_control::operations::mesh::Remove;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::cluster::MemberStatus;
-use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::backend::Backend;
@@ -58,10 +56,8 @@ pub(crate) async fn remove_from_mesh(backend: &Backend, node: NodeId) {
     if matches!(backend.handles.node.can_remove(node).await, Ok(false)) {
         return;
     }
-    let request = Request::Remove { node: node.to_string(), leave: node == backend.me() };
-    let (sender, mut replies) = mpsc::channel(2);
-    execute(Arc::new(backend.handles.clone()), request, sender).await;
-    if let Some(Reply::Failure(why)) = replies.recv().await {
+    let remove = Remove { node: node.to_string(), leave: node == backend.me() };
+    if let (_, Err(why)) = collect(&backend.handles, remove.into()).await {
         info!(node = %node.short(), %why, "this node cannot remove the member from the mesh");
     }
 }

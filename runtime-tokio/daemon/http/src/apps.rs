@@ -1,9 +1,18 @@
 //! HTTP handlers for applications and the nodes that run them.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use quorate_control::declaration::Request;
+use quorate_control::operations::app::Owner;
+use quorate_control::operations::deploy::{Apply, Deploy};
+use quorate_control::operations::program::{DEFAULT_LINES, Logs, StackService};
+use quorate_control::protocol::Reply;
+use quorate_control::protocol::app::SaidDoc;
+use quorate_control::protocol::deploy::StackServiceRequest;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Origin;
 use quorate_core::apps::values::Name;
@@ -17,14 +26,9 @@ use super::extract::{Key, QueryParams, Segment};
 use super::keys::document;
 use super::problem::Problem;
 use super::{ApiState, documents};
-use quorate_control::protocol::app::{AppAnswer, AppRequest};
-use quorate_control::protocol::deploy::StackServiceRequest;
-use quorate_control::protocol::{Reply, Request};
 
-/// Timeout of each cluster request, in milliseconds.
-const TIMEOUT_MS: u64 = 5_000;
-/// Default number of log lines, as for `quorate app logs`.
-const LOG_LINES: u64 = 200;
+/// Timeout of each cluster request.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 type Answer = Result<Json<Document>, Problem>;
 
@@ -37,16 +41,15 @@ pub(super) struct LogQuery {
 
 impl LogQuery {
     fn request(self, name: Name, follow: bool) -> Request {
-        let lines = self.lines.unwrap_or(LOG_LINES);
+        let lines = self.lines.unwrap_or(DEFAULT_LINES);
         let node = self.node;
-        request(match self.service {
-            Some(service) => AppRequest::Service {
-                name,
-                service,
-                ask: StackServiceRequest::Logs { lines, node, follow },
-            },
-            None => AppRequest::Logs { name, lines, node, follow },
-        })
+        match self.service {
+            Some(service) => {
+                let ask = StackServiceRequest::Logs { lines, node, follow };
+                Request::within(TIMEOUT, StackService { name, service, ask })
+            }
+            None => Request::within(TIMEOUT, Logs { name, lines, node, follow }),
+        }
     }
 }
 
@@ -78,7 +81,7 @@ pub(super) async fn apply(
     body: Body,
 ) -> Answer {
     let definition = definition(&name, body).await?;
-    one(&state, AppRequest::Apply { definition, without: query.paths(), expected: None }).await
+    one(&state, Apply { definition, without: query.paths(), expected: None }).await
 }
 
 /// Returns the new deploy, or else the plan of a dry run, or that nothing has changed.
@@ -95,7 +98,7 @@ pub(super) async fn deploy(
     origin.commit = commit;
     let definition = definition(&name, body).await?;
     let without = without.paths();
-    one(&state, AppRequest::Deploy { definition, without, origin, expected, dry_run }).await
+    one(&state, Deploy { definition, without, origin, expected, dry_run }).await
 }
 
 /// Reads the definition in the body: either bare, or wrapped as `app show` returns it.
@@ -117,7 +120,7 @@ async fn definition(name: &Name, body: Body) -> Result<Box<Definition>, Problem>
 
 /// Returns the owner of a key in a ring.
 pub(super) async fn owner(state: ApiState, Segment(name): Segment<Name>, key: Key) -> Answer {
-    one(&state, AppRequest::Owner { name, key: key.blob() }).await
+    one(&state, Owner { name, key: key.blob() }).await
 }
 
 /// Returns a program's output as text, or as documents if `Accept` prefers JSON.
@@ -133,7 +136,7 @@ pub(super) async fn logs(
     }
     let mut output = Vec::new();
     for reply in replies {
-        if let Reply::App(AppAnswer::Said { text, .. }) = reply {
+        if let Some(SaidDoc { text, .. }) = reply.take() {
             output.extend(text.0);
         }
     }
@@ -147,14 +150,11 @@ pub(super) async fn follow_logs(
     QueryParams(query): QueryParams<LogQuery>,
     caller: Caller,
 ) -> Result<Response, Problem> {
-    let is_output = |reply: &Reply| matches!(reply, Reply::App(_));
+    let is_output = |reply: &Reply| reply.get::<SaidDoc>().is_some();
     Events::relay(state, caller, query.request(name, true), is_output).await
 }
 
-pub(super) fn request(ask: AppRequest) -> Request {
-    Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
-}
-
-async fn one(state: &ApiState, ask: AppRequest) -> Answer {
-    Ok(Json(documents(&state.run_request(request(ask)).await?).pop().into()))
+async fn one(state: &ApiState, operation: impl Into<Request>) -> Answer {
+    let request = Request::within(TIMEOUT, operation);
+    Ok(Json(documents(&state.run_request(request).await?).pop().into()))
 }

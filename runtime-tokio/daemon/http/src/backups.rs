@@ -13,12 +13,16 @@ use futures_util::stream::unfold;
 use quorate_backup::Writer;
 use quorate_control::backup::save::{Saver, defect};
 use quorate_control::backup::stage;
+use quorate_control::declaration::Request;
 use quorate_control::execute::execute;
 use quorate_control::handles::REPLY_QUEUE;
-use quorate_control::protocol::backup::{
-    BackupAnswer, BackupRequest, RestoreOptions, RestoreScope,
+use quorate_control::operations::backup::{
+    CreateSnapshot, Export, ExportDatabase, Record, Restore, Run,
 };
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::protocol::backup::{
+    CreatedDoc, PartEndDoc, PartStartDoc, RestoreOptions, RestoreScope,
+};
+use quorate_control::protocol::{Failure, Reply};
 use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::task;
 use serde::Deserialize;
@@ -39,13 +43,13 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the scheduled backup now.
 pub(super) async fn run(state: ApiState) -> Result<Response, Problem> {
-    answer(&state, BackupRequest::Run).await
+    answer(&state, Run.into()).await
 }
 
 /// Returns the reply to a request. A backup that it has created must be complete.
-async fn answer(state: &ApiState, ask: BackupRequest) -> Result<Response, Problem> {
-    let replies = state.run_request(Request::Backup { ask }).await?;
-    if let Some(Reply::Backup(BackupAnswer::Created(created))) = replies.last()
+async fn answer(state: &ApiState, request: Request) -> Result<Response, Problem> {
+    let replies = state.run_request(request).await?;
+    if let Some(created) = replies.last().and_then(Reply::get::<CreatedDoc>)
         && let Some(defect) = defect(created)
     {
         return Err(Failure::failed(defect).into());
@@ -70,8 +74,7 @@ impl Write for BodyWriter {
 /// client reports an error.
 pub(super) async fn download(state: ApiState) -> Result<Response, Problem> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let export =
-        execute(Arc::clone(&state.handles), Request::Backup { ask: BackupRequest::Export }, sender);
+    let export = execute(Arc::clone(&state.handles), Export.into(), sender);
     let export = AbortOnDropHandle::new(task::spawn(export.in_current_span()));
     let (body, pieces) = mpsc::channel(WAITING_PIECES);
     let mut saver =
@@ -93,7 +96,7 @@ pub(super) async fn download(state: ApiState) -> Result<Response, Problem> {
         if let Some(defect) = defect(&created) {
             return Err(Failure::failed(defect));
         }
-        state.run_request(Request::Backup { ask: BackupRequest::Record((&created).into()) }).await
+        state.run_request(Record((&created).into()).into()).await
     };
     let task = AbortOnDropHandle::new(task::spawn(async move {
         if let Err(failure) = save.await {
@@ -150,8 +153,8 @@ pub(super) async fn restore(
         staged = written.map_err(|error| Failure::storage(error.to_string()))?;
     }
     let options = RestoreOptions { scope, overwrite, stopped, allow_incomplete, min_revision: 0 };
-    let request = BackupRequest::Restore { file: stage::name_of(&staged), options };
-    let replies = state.run_request(Request::Backup { ask: request }).await?;
+    let request = Restore { file: stage::name_of(&staged), options };
+    let replies = state.run_request(request.into()).await?;
     Ok(Json(documents(&replies[replies.len().saturating_sub(1)..]).pop()).into_response())
 }
 
@@ -159,7 +162,7 @@ pub(super) async fn snapshot(
     state: ApiState,
     Segment(app): Segment<Name>,
 ) -> Result<Response, Problem> {
-    answer(&state, BackupRequest::CreateSnapshot { app }).await
+    answer(&state, CreateSnapshot { app }.into()).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -175,20 +178,20 @@ pub(super) async fn export(
     QueryParams(ExportQuery { database, id }): QueryParams<ExportQuery>,
 ) -> Result<Response, Problem> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let request = Request::Backup { ask: BackupRequest::ExportDatabase { app, database, id } };
+    let request = ExportDatabase { app, database, id }.into();
     let export = execute(Arc::clone(&state.handles), request, sender).in_current_span();
     let task = AbortOnDropHandle::new(task::spawn(export));
     let first = loop {
         match replies.recv().await {
             Some(Reply::Failure(failure)) => return Err(failure.into()),
-            Some(Reply::Backup(BackupAnswer::PartStart { .. })) => {}
+            Some(reply) if reply.get::<PartStartDoc>().is_some() => {}
             first => break first,
         }
     };
     let stream = unfold((first, replies, task), |(first, mut replies, task)| async move {
         let piece = match if first.is_some() { first } else { replies.recv().await } {
-            Some(Reply::Piece { piece, .. }) => Ok(piece),
-            Some(Reply::Backup(BackupAnswer::PartEnd { .. })) => Ok(Bytes::new()),
+            Some(Reply::Piece(piece)) => Ok(piece),
+            Some(reply) if reply.get::<PartEndDoc>().is_some() => Ok(Bytes::new()),
             Some(Reply::End) => return None,
             _ => Err(io::Error::other("the export has failed")),
         };

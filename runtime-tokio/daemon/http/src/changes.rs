@@ -13,7 +13,8 @@ use tracing::debug;
 use super::ApiState;
 use super::events::{Disconnected, Events, KEEP_ALIVE_INTERVAL, WatchTarget, last_id, unknown_id};
 use super::problem::Problem;
-use quorate_control::protocol::Reply;
+use quorate_control::protocol::{Reply, UpdateDoc};
+use quorate_control::reading::check_complete;
 
 /// Maximum length of an event id, in bytes. The client sends it back as one header line, which
 /// nginx and Apache limit to 8 KB.
@@ -30,7 +31,7 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
-    quorate_control::execute::check_complete(&state.handles.node).await?;
+    check_complete(&state.handles.node).await?;
     let reader = state.handles.node.read_on(watched.pattern.clone(), from).await?;
     let (events, response) = Events::open(state, watched.caller.clone());
     drop(task::spawn(stream_updates(reader, watched, events)));
@@ -64,7 +65,10 @@ async fn stream_updates(
         match &update {
             Update::Lagged => events.reset(id).await?,
             Update::Now(Item { key, .. }) | Update::Changed { key, .. } if !watched.shows(key) => {}
-            _ => events.send_reply(&Reply::Update(update.into()), id).await?,
+            _ => {
+                let reply = Reply::Document(Box::new(UpdateDoc::from(update)));
+                events.send_reply(&reply, id).await?;
+            }
         }
     }
 }

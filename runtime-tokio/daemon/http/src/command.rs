@@ -1,44 +1,28 @@
 //! The handler of the routes that only send one control request and return its replies.
 
-use std::fmt::Display;
-use std::str::FromStr;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{FromRequestParts, RawPathParams, Request as HttpRequest};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use quorate_control::declaration::route::Input;
 use quorate_control::protocol::properties::Confirmation;
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Family, Reply};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use super::access::Caller;
 use super::events::Events;
 use super::extract::QueryParams;
-use super::keys::{parse, read_body};
+use super::keys::read_body;
 use super::memory::MAX_DOCUMENT_BYTES;
-use super::operation::{Input, MatchedOperation, Permission, Replies};
+use super::operation::{MatchedOperation, Permission, Replies};
 use super::problem::Problem;
 use super::{ApiState, documents, lists, registry};
 
-impl Input {
-    /// Parses the path's parameter.
-    pub(super) fn segment<T: FromStr<Err: Display>>(&self) -> Result<T, Problem> {
-        self.segment.parse().map_err(|error: T::Err| Problem::usage(error.to_string()))
-    }
-
-    /// Parses the body. An empty one counts as `{}`.
-    pub(super) fn body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        parse(if self.body.is_empty() { b"{}" } else { &self.body })
-    }
-
-    /// Parses the query.
-    pub(super) fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        let query = axum::extract::Query::try_from_uri(&self.uri);
-        query.map(|query| query.0).map_err(|error| Problem::usage(error.body_text()))
-    }
-}
+/// The limit for each request that such a route makes to the cluster, unless it sets another.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 struct Consent {
@@ -58,13 +42,16 @@ pub(super) async fn run(
     let QueryParams(Consent { yes }) = QueryParams::from_request_parts(&mut parts, &()).await?;
     let path = RawPathParams::from_request_parts(&mut parts, &()).await;
     let path = path.map_err(|error| Problem::usage(error.body_text()))?;
+    let segment_name = path.iter().next().map(|(name, _)| name.to_owned());
     let segment = path.iter().next().map_or_default(|(_, value)| value.to_owned());
+    let query = parts.uri.query().unwrap_or_default().to_owned();
     let body = read_body(body, MAX_DOCUMENT_BYTES).await?;
-    let request = build(Input { segment, uri: parts.uri, body, yes })?;
+    let request = build(Input { segment_name, segment, query, body, yes })?.or_within(TIMEOUT);
+
     // These permissions cover only the resources that a request names.
-    if let (Permission::Read | Permission::Write, Request::Cluster { ask, .. }) = (needs, &request)
+    if matches!(needs, Permission::Read | Permission::Write) && request.family() == Family::Cluster
     {
-        registry::authorize(&state, &caller, ask).await?;
+        registry::authorize(&state, &caller, &request).await?;
     }
     let properties = request.properties();
     properties.audit.iter().for_each(|audit| caller.written().note(&audit.subject));
@@ -75,6 +62,7 @@ pub(super) async fn run(
         }
         confirmation => confirmation == Some(Confirmation::Preview),
     };
+
     if replies == Replies::Stream {
         let is_event = |reply: &Reply| !matches!(reply, Reply::End | Reply::Failure(_));
         return Events::relay(state, caller, request, is_event).await;
@@ -103,7 +91,7 @@ fn unconfirmed(question: &str) -> Failure {
 fn pieces(replies: &[Reply]) -> Bytes {
     let mut bytes = Vec::new();
     for reply in replies {
-        if let Reply::Piece { piece, .. } = reply {
+        if let Reply::Piece(piece) = reply {
             bytes.extend_from_slice(piece);
         }
     }

@@ -13,7 +13,8 @@ use super::access::Caller;
 use super::extract::Key;
 use super::keys::{change, document, get, write};
 use super::problem::Problem;
-use quorate_control::protocol::{BatchChange, Blob, Request, WrittenDoc};
+use quorate_control::operations::keys::{self, CounterAdd, CounterSet, SetChange};
+use quorate_control::protocol::{BatchChange, Blob, WrittenDoc};
 use quorate_control::writing;
 
 /// A change to a counter.
@@ -42,11 +43,11 @@ pub(super) async fn count(
     mut headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request = match document(body).await? {
-        Count::Add(delta) => Request::CounterAdd { key: key.blob(), delta },
-        Count::Set(value) => Request::CounterSet { key: key.blob(), value },
+    let changes = match document(body).await? {
+        Count::Add(delta) => CounterAdd { key: key.blob(), delta }.into_changes(),
+        Count::Set(value) => CounterSet { key: key.blob(), value }.into_changes(),
     };
-    write(&state, &key, &headers, request).await?;
+    write(&state, &key, &headers, changes).await?;
     if caller.check_reads().is_err() {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
@@ -72,7 +73,8 @@ pub(super) async fn members(
         let member = String::from_utf8_lossy(&both.0);
         return Err(Problem::usage(format!("`{member}` cannot be both added and removed")));
     }
-    change(&state, &key, &headers, Request::SetChange { key: key.blob(), add, remove }).await
+    let changes = SetChange { key: key.blob(), add, remove }.into_changes();
+    change(&state, &key, &headers, changes).await
 }
 
 /// Changes to several keys, which every node applies together or not at all.
@@ -95,5 +97,7 @@ pub(super) async fn batch(
     let Batch { changes } = document(body).await?;
     changes.iter().try_for_each(|change| caller.check_key(&change.key().0))?;
     changes.iter().for_each(|change| caller.written().note(&change.key().0));
-    Ok(Json(writing::change(&state.handles, Request::Batch { changes }, None).await?))
+
+    let changes = keys::Batch { changes }.into_changes();
+    Ok(Json(writing::change(&state.handles, changes, None).await?))
 }

@@ -28,8 +28,9 @@ use super::access::Caller;
 use super::extract::{QueryParams, bytes};
 use super::problem::Problem;
 use quorate_control::access::budget::{Reservation, UNCOUNTED_RESPONSE_BYTES};
+use quorate_control::declaration::Request;
 use quorate_control::execute::execute;
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::protocol::Reply;
 use quorate_control::token::is_listed;
 
 /// Interval between keep-alive comments on an idle stream, which proxies would otherwise close.
@@ -177,7 +178,7 @@ impl Events {
         reply: &Reply,
         id: Option<String>,
     ) -> Result<(), Disconnected> {
-        let text = reply.document().expect("replies are always serializable").to_string();
+        let text = reply.document().expect("only documents become events").to_string();
         let reserve = || Reservation::for_response(COPIES * text.len(), self.caller.connection());
         let reservation = (text.len() > UNCOUNTED_RESPONSE_BYTES).then(reserve).transpose();
         let reservation = reservation.map_err(|exhausted| {

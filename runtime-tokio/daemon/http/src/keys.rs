@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join;
 use quorate_core::hash::Hash;
+use quorate_core::store::Change;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::{Item, KeyState, Keys, Value};
 use schemars::JsonSchema;
@@ -23,8 +24,10 @@ use super::memory::MAX_DOCUMENT_BYTES;
 use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tag_in, tag_of, tagged};
 use quorate_control::access::budget::Reservation;
-use quorate_control::execute::{check_complete, nothing_at};
-use quorate_control::protocol::{Blob, Code, ItemDoc, Request, WrittenDoc};
+use quorate_control::declaration::route::parse_body;
+use quorate_control::operations::keys::{Delete, Put};
+use quorate_control::protocol::{Blob, Code, ItemDoc, WrittenDoc};
+use quorate_control::reading::{check_complete, nothing_at};
 use quorate_control::writing;
 
 /// Timeout for receiving a request body.
@@ -124,7 +127,7 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     let (value, _pin) = blobs::read_value(&state, body).await?;
-    change(&state, &key, &headers, Request::Put { key: key.blob(), value }).await
+    change(&state, &key, &headers, Put { key: key.blob(), value }.into_changes()).await
 }
 
 /// Deletes a key.
@@ -133,7 +136,7 @@ pub(super) async fn delete(
     key: Key,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    change(&state, &key, &headers, Request::Delete { key: key.blob() }).await
+    change(&state, &key, &headers, Delete { key: key.blob() }.into_changes()).await
 }
 
 /// Applies a change to `key`, and responds with the entry that was written. The response's entity
@@ -143,13 +146,13 @@ pub(super) async fn change(
     state: &ApiState,
     key: &Key,
     headers: &HeaderMap,
-    request: Request,
+    changes: Vec<Change>,
 ) -> Result<Response, Problem> {
     let node = &state.handles.node;
     node.caught_up().await?;
-    let puts = matches!(request, Request::Put { .. });
+    let puts = matches!(changes[..], [Change::Put { .. }]);
     // `join` polls its first future first, so the heads are read before the write.
-    let (before, written) = join(node.stands_at(&key.0), write(state, key, headers, request)).await;
+    let (before, written) = join(node.stands_at(&key.0), write(state, key, headers, changes)).await;
     let written = written?;
     // The change is durable: a failure to compute its tag must not report it as failed.
     let Ok(before) = before else { return Ok(Json(written).into_response()) };
@@ -172,17 +175,17 @@ pub(super) async fn write(
     state: &ApiState,
     key: &Key,
     headers: &HeaderMap,
-    request: Request,
+    changes: Vec<Change>,
 ) -> Result<WrittenDoc, Problem> {
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH];
     let handles = &state.handles;
     if !conditions.iter().any(|name| headers.contains_key(name)) {
-        return Ok(writing::change(handles, request, None).await?);
+        return Ok(writing::change(handles, changes, None).await?);
     }
     loop {
         let seen = handles.node.stands_at(&key.0).await?;
         check_preconditions(headers, tag_in(&seen).as_deref())?;
-        let done = writing::change(handles, request.clone(), Some((&key.0, &seen.heads))).await;
+        let done = writing::change(handles, changes.clone(), Some((&key.0, &seen.heads))).await;
         if done.is_err()
             && handles.node.stands_at(&key.0).await.is_ok_and(|now| now.heads != seen.heads)
         {
@@ -196,21 +199,7 @@ pub(super) async fn write(
 
 /// Reads the request body as a JSON document.
 pub(super) async fn document<T: DeserializeOwned>(body: Body) -> Result<T, Problem> {
-    parse(&read_body(body, MAX_DOCUMENT_BYTES).await?)
-}
-
-/// Parses a request body as a JSON document.
-pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    // Serde would also fill a struct from an array, and Windows editors add a byte order mark.
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    if bytes.trim_ascii_start().starts_with(b"[") {
-        return Err(Problem::usage("the request body must be a JSON object, not an array"));
-    }
-    serde_json::from_slice(bytes).map_err(|error| {
-        let message =
-            format!("the request body does not match its schema in /v1/openapi.json: {error}");
-        Problem::usage(message)
-    })
+    Ok(parse_body(&read_body(body, MAX_DOCUMENT_BYTES).await?)?)
 }
 
 /// Reads a whole request body, subject to `limit` in bytes and to `BODY_TIMEOUT`.

@@ -81,15 +81,14 @@ mod zones;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
-
 use quorate_app_host::Apps;
 use quorate_control::access::Authenticator;
 use quorate_control::date::now_ms;
-use quorate_control::execute::execute;
-use quorate_control::handles::{NodeHandles, REPLY_QUEUE};
+use quorate_control::declaration::Request;
+use quorate_control::execute::collect;
+use quorate_control::handles::NodeHandles;
 use quorate_control::owner::Owner;
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply};
 use quorate_runtime_tokio::node::stores::FIRST;
 use tokio_util::sync::CancellationToken;
 
@@ -150,34 +149,14 @@ impl ApiState {
         }))
     }
 
-    /// Executes `request` and returns all of its replies except the final `End`.
+    /// Executes `request` and returns all of its replies.
     async fn run_request(&self, request: Request) -> Result<Vec<Reply>, Failure> {
-        let (replies, ended) = self.collect(request).await;
+        let (replies, ended) = collect(&self.handles, request).await;
         ended.map(|()| replies)
-    }
-
-    /// Like `run_request`, but also returns the replies that precede a failure.
-    async fn collect(&self, request: Request) -> (Vec<Reply>, Result<(), Failure>) {
-        let (sender, mut receiver) = mpsc::channel(REPLY_QUEUE);
-        let mut replies = Vec::new();
-        let gather = async {
-            while let Some(reply) = receiver.recv().await {
-                match reply {
-                    Reply::End => return Ok(()),
-                    Reply::Failure(failure) => return Err(failure),
-                    reply => replies.push(reply),
-                }
-            }
-            Ok(())
-        };
-        let ((), gathered) =
-            tokio::join!(execute(Arc::clone(&self.handles), request, sender), gather);
-        (replies, gathered)
     }
 }
 
 /// Converts replies into the JSON documents that `--json` prints.
 fn documents(replies: &[Reply]) -> Vec<serde_json::Value> {
-    let document = |reply: &Reply| reply.document().expect("replies are always serializable");
-    replies.iter().map(document).collect()
+    replies.iter().filter_map(Reply::document).collect()
 }

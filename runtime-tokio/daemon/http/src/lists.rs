@@ -9,8 +9,10 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use quorate_control::access::budget::Reservation;
+use quorate_control::declaration::Request;
 use quorate_control::execute::{Executing, execute};
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::operations::node::Doctor;
+use quorate_control::protocol::Reply;
 use tokio::sync::mpsc;
 
 use super::ApiState;
@@ -35,7 +37,7 @@ struct Elements {
 pub(super) async fn respond(state: &ApiState, request: Request) -> Result<Response, Problem> {
     let (sender, replies) = mpsc::channel(1);
     let mut elements = Elements {
-        is_report: matches!(request, Request::Doctor { .. }),
+        is_report: request.get::<Doctor>().is_some(),
         work: Some(execute(Arc::clone(&state.handles), request, sender)),
         replies,
         count: 0,
@@ -75,7 +77,7 @@ impl Elements {
                 Some(reply) => {
                     chunk.extend((self.count > 0).then_some(b','));
                     self.count += 1;
-                    let document = reply.document().expect("replies are always serializable");
+                    let document = reply.document().expect("a list has only documents");
                     serde_json::to_writer(&mut chunk, &document).expect("a Vec can grow");
                     reserved = reserved.max(COPIES * chunk.len());
                     self.reservation.resize(reserved)?;

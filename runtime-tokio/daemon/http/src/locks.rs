@@ -24,7 +24,9 @@ use super::half_close::Waiting;
 use super::keys::document;
 use super::problem::Problem;
 use super::registry::{authorized_request, json_response, note_owner};
-use quorate_control::protocol::cluster::{Answer, ClusterRequest};
+use quorate_control::operations::registry::{
+    self, CampaignReply, KeepAlive, Name, QueuedDoc, Release, Revoke, Withdraw,
+};
 use quorate_control::protocol::{Blob, Code, Failure};
 
 /// Maximum time a request waits for a lock, in milliseconds. A client can repeat the request
@@ -68,11 +70,9 @@ pub(super) async fn grant(
     body: Body,
 ) -> Result<Response, Problem> {
     let Grant { ttl_ms } = document(body).await?;
-    let answer = authorized_request(&state, &caller, ClusterRequest::Grant { ttl_ms }).await?;
-    if let Answer::Granted { lease, .. } = answer {
-        note_owner(&state, &caller, lease).await?;
-    }
-    Ok(json_response(answer))
+    let granted = authorized_request(&state, &caller, registry::Grant { ttl_ms }).await?;
+    note_owner(&state, &caller, granted.lease).await?;
+    Ok(json_response(granted))
 }
 
 /// Renews a lease for its full TTL.
@@ -81,7 +81,7 @@ pub(super) async fn keep_alive(
     caller: Caller,
     lease: LastSegment,
 ) -> Result<Response, Problem> {
-    authorized_request(&state, &caller, ClusterRequest::KeepAlive { lease: number(&lease)? })
+    authorized_request(&state, &caller, KeepAlive { lease: number(&lease)? })
         .await
         .map(json_response)
 }
@@ -92,9 +92,7 @@ pub(super) async fn revoke(
     caller: Caller,
     lease: LastSegment,
 ) -> Result<Response, Problem> {
-    authorized_request(&state, &caller, ClusterRequest::Revoke { lease: number(&lease)? })
-        .await
-        .map(json_response)
+    authorized_request(&state, &caller, Revoke { lease: number(&lease)? }).await.map(json_response)
 }
 
 /// Returns the holder of a lock.
@@ -103,9 +101,7 @@ pub(super) async fn holder(
     caller: Caller,
     name: Key,
 ) -> Result<Response, Problem> {
-    authorized_request(&state, &caller, ClusterRequest::Name { name: name.blob() })
-        .await
-        .map(json_response)
+    authorized_request(&state, &caller, Name { name: name.blob() }).await.map(json_response)
 }
 
 /// Waits until the lease holds the lock, renewing the lease for as long as the client stays
@@ -128,10 +124,10 @@ pub(super) async fn campaign(
         return Err(Problem::usage(message));
     }
     // Campaigning is idempotent: repeating it only returns the current state.
-    let campaign = ClusterRequest::Campaign { name: name.blob(), lease, priority, value };
+    let campaign = registry::Campaign { name: name.blob(), lease, priority, value };
     let mut answer = authorized_request(&state, &caller, campaign.clone()).await?;
     let acquired = async {
-        while let Answer::Queued { revision, .. } = answer {
+        while let CampaignReply::Queued(QueuedDoc { revision, .. }) = answer {
             waiting.set(true);
             caller.while_valid(&state, wait_for_grant(&state, &name, lease, revision + 1)).await?;
             answer = authorized_request(&state, &caller, campaign.clone()).await?;
@@ -161,16 +157,16 @@ pub(super) async fn resign(
     QueryParams(by): QueryParams<ReleaseQuery>,
 ) -> Result<Response, Problem> {
     let name = name.blob();
-    let resign = match (by.token, by.lease) {
-        (Some(token), None) => ClusterRequest::Release { name, token },
-        (None, Some(lease)) => ClusterRequest::Withdraw { name, lease },
+    let done = match (by.token, by.lease) {
+        (Some(token), None) => authorized_request(&state, &caller, Release { name, token }).await,
+        (None, Some(lease)) => authorized_request(&state, &caller, Withdraw { name, lease }).await,
         _ => {
             let message =
                 "specify either `?token=` to release a lock, or `?lease=` to leave its queue";
             return Err(Problem::usage(message));
         }
     };
-    authorized_request(&state, &caller, resign).await.map(json_response)
+    done.map(json_response)
 }
 
 /// Watches from revision `from` until the lock is granted to the lease. If the lock cannot be
@@ -197,9 +193,8 @@ async fn renew_until_failure(state: &ApiState, caller: &Caller, lease: u64) -> P
         if let Err(problem) = caller.revalidate(state).await {
             return problem;
         }
-        match authorized_request(state, caller, ClusterRequest::KeepAlive { lease }).await {
-            Ok(Answer::Renewed { ttl_ms, .. }) => sleep(Duration::from_millis(ttl_ms / 3)).await,
-            Ok(other) => unreachable!("unexpected reply to a lease renewal: {other:?}"),
+        match authorized_request(state, caller, KeepAlive { lease }).await {
+            Ok(renewed) => sleep(Duration::from_millis(renewed.ttl_ms / 3)).await,
             Err(problem) => return problem,
         }
     }

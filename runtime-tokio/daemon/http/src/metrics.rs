@@ -43,8 +43,9 @@ use super::access::Caller;
 use super::operation::Permission;
 use super::problem::Problem;
 use quorate_control::exposition::{Exposition, Format};
+use quorate_control::operations::node::Doctor;
 use quorate_control::protocol::health::Verdict;
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::protocol::{CheckDoc, Reply};
 
 /// The traffic classes, highest priority first: control messages, new entries, and bulk transfers.
 const CLASSES: [&str; 3] = ["control", "updates", "bulk"];
@@ -117,11 +118,8 @@ async fn of_node(out: &mut Exposition, state: &ApiState, caller: &Caller) -> Res
 
 /// Exports the results of `quorate doctor`, so that a single alert covers all of its checks.
 async fn checks(out: &mut Exposition, state: &ApiState) -> Result<(), Problem> {
-    let replies = state.run_request(Request::Doctor { trust_disk: false }).await?;
-    let checks = replies.iter().filter_map(|reply| match reply {
-        Reply::Check(check) => Some(check),
-        _ => None,
-    });
+    let replies = state.run_request(Doctor { trust_disk: false }.into()).await?;
+    let checks = replies.iter().filter_map(Reply::get::<CheckDoc>);
     out.gauge("quorate_health", "1 for the verdict of `quorate status`, and 0 for the others");
     let current = Verdict::of(checks.clone());
     for verdict in Verdict::ALL {

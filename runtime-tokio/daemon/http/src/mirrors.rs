@@ -8,8 +8,9 @@ use serde_json::json;
 use super::extract::{LastSegment, QueryParams};
 use super::problem::Problem;
 use super::{ApiState, documents};
-use quorate_control::protocol::mirror::{MirrorAnswer, MirrorRequest};
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::operations::mirror::{
+    Collect, CollectQuery, Delete, HeldDoc, OwnerDoc, Status,
+};
 
 /// The number of hexadecimal digits in a store id.
 const ID_DIGITS: usize = 64;
@@ -20,26 +21,17 @@ pub(super) struct StatusQuery {
     store: Option<String>,
 }
 
-/// The query that sets the target usage, in bytes, of a garbage collection.
-#[derive(Debug, Deserialize)]
-pub(super) struct CollectQuery {
-    pub(super) until_bytes: Option<u64>,
-}
-
 /// Returns the mirror's status with all owners and stores, or only the details of one owner or one
 /// store.
 pub(super) async fn status(
     state: ApiState,
     QueryParams(StatusQuery { owner, store }): QueryParams<StatusQuery>,
 ) -> Result<Response, Problem> {
-    let replies =
-        state.run_request(Request::Mirror { ask: MirrorRequest::Status { owner, store } }).await?;
-    let (stores, others): (Vec<_>, Vec<_>) = replies
-        .into_iter()
-        .partition(|reply| matches!(reply, Reply::Mirror(MirrorAnswer::Store(_))));
-    let (owners, mirror): (Vec<_>, Vec<_>) = others
-        .into_iter()
-        .partition(|reply| matches!(reply, Reply::Mirror(MirrorAnswer::Owner(_))));
+    let replies = state.run_request(Status { owner, store }.into()).await?;
+    let (stores, others): (Vec<_>, Vec<_>) =
+        replies.into_iter().partition(|reply| reply.get::<HeldDoc>().is_some());
+    let (owners, mirror): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|reply| reply.get::<OwnerDoc>().is_some());
     let document = json!({
         "mirror": documents(&mirror).pop(),
         "owners": documents(&owners),
@@ -53,8 +45,7 @@ pub(super) async fn collect(
     state: ApiState,
     QueryParams(CollectQuery { until_bytes }): QueryParams<CollectQuery>,
 ) -> Result<Response, Problem> {
-    let request = Request::Mirror { ask: MirrorRequest::Collect { low_bytes: until_bytes } };
-    let items = documents(&state.run_request(request).await?);
+    let items = documents(&state.run_request(Collect { low_bytes: until_bytes }.into()).await?);
     Ok(Json(json!({ "items": items })).into_response())
 }
 
@@ -69,9 +60,7 @@ pub(super) async fn delete(
     }
     // The same request can also delete this node's own store from its mirrors. Prevent that by
     // checking that the store is mirrored here.
-    let is_here = MirrorRequest::Status { owner: None, store: Some(store.clone()) };
-    state.run_request(Request::Mirror { ask: is_here }).await?;
-    let deleted =
-        state.run_request(Request::Mirror { ask: MirrorRequest::Delete { store, mirror: None } });
+    state.run_request(Status { owner: None, store: Some(store.clone()) }.into()).await?;
+    let deleted = state.run_request(Delete { store, mirror: None }.into());
     Ok(Json(documents(&deleted.await?).pop()).into_response())
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use schemars::generate::Contract;
 use serde_json::{Map, Value as Document, json};
 
-use super::constraints::constrain_bodies;
-use super::operation::{BYTES, JSON, Operation, Permission, Replies, Route};
+use super::constraints::{bound_integer, constrain_bodies};
+use super::operation::{Argument, BYTES, JSON, Operation, Permission, Replies, Route, arguments};
 use super::schemas::{COMPONENTS, Schemas, list, object};
 
 /// The temporary prefix of references to the schemas of requests.
@@ -74,6 +74,22 @@ fn name_variants(name: &str, schema: &mut Document) -> Vec<(String, Document)> {
     named.collect()
 }
 
+/// Describes a field of a control request as a query parameter.
+fn query_parameter(Argument { name, mut schema, is_required }: Argument) -> Document {
+    let keywords = schema.as_object_mut().expect("a field's schema is an object");
+    let description = keywords.remove("description").unwrap_or_else(|| "".into());
+    keywords.retain(|keyword, value| keyword != "default" || !value.is_null());
+
+    // A query has no `null`: an optional parameter is left out.
+    if let Some([kind, _null]) = schema["type"].as_array().map(Vec::as_slice) {
+        schema["type"] = kind.clone();
+    } else if let Some([present, _null]) = schema["anyOf"].as_array().map(Vec::as_slice) {
+        schema = present.clone();
+    }
+    bound_integer((&mut schema).try_into().expect("it is still a schema"));
+    json!({ "name": name, "in": "query", "description": description, "required": is_required, "schema": schema })
+}
+
 impl Generator {
     /// Returns the named schemas that `paths` needs. A type that is both sent and received has two,
     /// because fields with a default are optional only in requests.
@@ -125,7 +141,7 @@ impl Generator {
             described["responses"][status] = json!({ "description": description });
         }
         let body = match operation.request {
-            Some(derive) => Some((JSON, derive(&mut self.requests))),
+            Some(derive) => Some((JSON, derive(&mut self.requests.0))),
             None if example.is_some() => panic!("`{id}` has no schema for its body"),
             None => takes_bytes.then(|| (BYTES, json!({ "type": "string", "format": "binary" }))),
         };
@@ -159,6 +175,8 @@ impl Generator {
             json!({ "name": name, "in": "path", "required": true, "schema": schema })
         });
         let mut all: Vec<Document> = in_path.collect();
+        all.extend(arguments(operation, &mut self.requests.0).into_iter().map(query_parameter));
+
         let in_query = route.parameters(operation).map(|(name, text)| {
             let (schema, required) = (self.requests.query_parameter(operation.id, name), text.contains("(required)"));
             json!({ "name": name, "in": "query", "description": text, "required": required, "schema": schema })
@@ -180,7 +198,8 @@ impl Generator {
             }
             _ => json!({ gives: {} }),
         };
-        match (operation.response.map(|derive| derive(&mut self.responses)), operation.command()) {
+        match (operation.response.map(|derive| derive(&mut self.responses.0)), operation.command())
+        {
             (Some(item), Some((_, Replies::List))) => {
                 content[JSON]["schema"] = list(item);
             }

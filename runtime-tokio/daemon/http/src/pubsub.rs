@@ -20,9 +20,9 @@ use super::keys::read_body;
 use super::problem::Problem;
 use super::services::Pairs;
 use super::{ApiState, documents};
-use quorate_control::event::{event_failure, events, told};
-use quorate_control::protocol::event::EventRequest;
-use quorate_control::protocol::{Blob, Request};
+use quorate_control::event::{event_failure, events};
+use quorate_control::operations::event::{EventNews, Publish};
+use quorate_control::protocol::{Blob, Reply};
 
 /// Publishes the request body to the subject in the path.
 pub(super) async fn publish(
@@ -47,8 +47,7 @@ pub(super) async fn publish(
     }
     caller.written().note(subject.as_str());
     let value = Blob(read_body(body, MAX_VALUE_BYTES).await?.to_vec());
-    let request = EventRequest::Publish { subject, value, app };
-    let published = state.run_request(Request::Event { ask: request }).await?;
+    let published = state.run_request(Publish { subject, value, app }.into()).await?;
     Ok(Json(documents(&published).into_iter().next().unwrap_or_default()))
 }
 
@@ -94,7 +93,8 @@ async fn stream_events(mut listener: Listener, mut events: Events) -> Result<(),
             news = listener.next() => {
                 let Some((news, place)) = news else { return Ok(()) };
                 let span = listener.delivery_span(&news, place);
-                events.send_reply(&told(news, span.as_ref()), Some(place.to_string())).await?;
+                let reply = Reply::Document(Box::new(EventNews::new(news, span.as_ref())));
+                events.send_reply(&reply, Some(place.to_string())).await?;
             }
             () = sleep(KEEP_ALIVE_INTERVAL) => events.keep_alive(None).await?,
         }

@@ -3,7 +3,6 @@
 //! An entity tag is the revision of a key's last change. Unlike in a store, preconditions are
 //! enforced cluster-wide, because a quorum decides them.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
@@ -27,14 +26,17 @@ use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tagged};
 use quorate_control::access::{Denial, Permission, resource};
 use quorate_control::cluster::{self, page};
+use quorate_control::declaration::{Operation, Request};
+use quorate_control::execute::call;
+use quorate_control::operations::registry::{Delete, Get, Put, Txn};
 use quorate_control::protocol::cluster::{
-    Answer, ClusterRequest, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, SubjectDoc, TxnDoc,
+    FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, SubjectDoc, TxnDoc,
 };
-use quorate_control::protocol::ranges::SelectDoc;
-use quorate_control::protocol::{Blob, Code, Failure, Reply};
+use quorate_control::protocol::properties::{Effect, Properties, Resources};
+use quorate_control::protocol::{Blob, Code, Failure, ReplyType};
 
-/// Timeout of each registry request, in milliseconds.
-const TIMEOUT_MS: u64 = 5_000;
+/// Timeout of each registry request.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The query of a read: its consistency level.
 #[derive(Debug, Deserialize)]
@@ -81,9 +83,7 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let read = read_query.read.unwrap_or(ReadDoc::Linearizable);
-    let answer =
-        authorized_request(&state, &caller, ClusterRequest::Get { key: key.blob(), read }).await?;
-    let Answer::Item(item) = answer else { unreachable!("unexpected reply to a get: {answer:?}") };
+    let item = authorized_request(&state, &caller, Get { key: key.blob(), read }).await?;
     let tag = item.mod_revision.to_string();
     let response = if is_unmodified(&headers, Some(&tag))? {
         StatusCode::NOT_MODIFIED.into_response()
@@ -108,14 +108,11 @@ pub(super) async fn put(
     let value = Blob(read_body(body, MAX_VALUE_BYTES).await?.to_vec());
     let put = |previous| {
         let given = GivenDoc { previous, fence: fence.clone() };
-        ClusterRequest::Put { key: key.blob(), value: value.clone(), lease: with.lease, given }
+        Put { key: key.blob(), value: value.clone(), lease: with.lease, given }
     };
-    let answer = change_if(&state, &caller, &key, &headers, put).await?;
-    let tag = match &answer {
-        Answer::Written { revision, .. } => Some(revision.to_string()),
-        _ => None,
-    };
-    Ok(tagged(json_response(answer), tag.as_deref()))
+    let written = change_if(&state, &caller, &key, &headers, put).await?;
+    let tag = written.revision.to_string();
+    Ok(tagged(json_response(written), Some(&tag)))
 }
 
 /// Deletes a key, if the preconditions hold.
@@ -127,22 +124,20 @@ pub(super) async fn delete(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let fence = fence(with.fence.as_deref())?;
-    let delete = |previous| ClusterRequest::Delete {
-        key: key.blob(),
-        given: GivenDoc { previous, fence: fence.clone() },
-    };
+    let delete =
+        |previous| Delete { key: key.blob(), given: GivenDoc { previous, fence: fence.clone() } };
     change_if(&state, &caller, &key, &headers, delete).await.map(json_response)
 }
 
 /// Makes a change if the request's preconditions hold. The registry compares one revision, so `*` and lists are
 /// evaluated against a linearizable read, and the change is made conditional on the revision read.
-async fn change_if(
+async fn change_if<O: Operation>(
     state: &ApiState,
     caller: &Caller,
     key: &Key,
     headers: &HeaderMap,
-    change: impl Fn(Option<u64>) -> ClusterRequest,
-) -> Result<Answer, Problem> {
+    change: impl Fn(Option<u64>) -> O,
+) -> Result<O::Reply, Problem> {
     match Precondition::of(headers) {
         Precondition::None => return authorized_request(state, caller, change(None)).await,
         Precondition::Revision(revision) => {
@@ -150,19 +145,18 @@ async fn change_if(
         }
         Precondition::Other => {}
     }
-    let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
-        let read = ClusterRequest::Get { key: key.blob(), read: ReadDoc::Linearizable };
-        let revision = match cluster_request(state, read).await {
-            Ok(Answer::Item(item)) => Some(item.mod_revision),
-            Ok(other) => unreachable!("unexpected reply to a get: {other:?}"),
+        let read = Get { key: key.blob(), read: ReadDoc::Linearizable };
+        let revision = match call(&state.handles, TIMEOUT, read).await {
+            Ok(item) => Some(item.mod_revision),
             Err(Failure { code: Code::NotFound, .. }) => None,
             Err(failure) => return Err(failure.into()),
         };
         check_preconditions(headers, revision.map(|revision| revision.to_string()).as_deref())?;
         let change = change(Some(revision.unwrap_or(0)));
-        authorize(state, caller, &change).await?;
-        match cluster_request(state, change).await {
+        check_resources(state, caller, change.properties()).await?;
+        match call(&state.handles, TIMEOUT, change).await {
             Err(Failure { code: Code::Stale, .. }) => {}
             done => return Ok(done?),
         }
@@ -204,45 +198,57 @@ pub(super) async fn txn(state: ApiState, caller: Caller, body: Body) -> Result<R
     {
         caller.check_reads()?;
     }
-    authorized_request(&state, &caller, ClusterRequest::Txn(txn)).await.map(json_response)
+    authorized_request(&state, &caller, Txn(txn)).await.map(json_response)
 }
 
 /// Sends a request to the cluster after checking that the caller may use every key, lock and lease
 /// in it. Handlers must not bypass this check.
-pub(super) async fn authorized_request(
+pub(super) async fn authorized_request<O: Operation>(
     state: &ApiState,
     caller: &Caller,
-    request: ClusterRequest,
-) -> Result<Answer, Problem> {
-    authorize(state, caller, &request).await?;
-    Ok(cluster_request(state, request).await?)
+    operation: O,
+) -> Result<O::Reply, Problem> {
+    check_resources(state, caller, operation.properties()).await?;
+    Ok(call(&state.handles, TIMEOUT, operation).await?)
 }
 
 /// Checks that the caller may use every key, lock and lease in a request.
 pub(super) async fn authorize(
     state: &ApiState,
     caller: &Caller,
-    request: &ClusterRequest,
+    request: &Request,
+) -> Result<(), Problem> {
+    check_resources(state, caller, request.properties()).await
+}
+
+async fn check_resources(
+    state: &ApiState,
+    caller: &Caller,
+    properties: Properties<'_>,
 ) -> Result<(), Problem> {
     if caller.is_owner() {
         return Ok(());
     }
-    if let ClusterRequest::Range { select: SelectDoc { keys, .. }, .. }
-    | ClusterRequest::DeleteRange { keys, .. }
-    | ClusterRequest::WatchRange { keys, .. } = request
-    {
-        let keys: Keys = keys.clone().try_into()?;
-        caller.check(Permission::Known, &[resource(&keys)])?;
-        if request.changes() {
-            let (Keys::One(first) | Keys::Range { start: first, .. }) = keys;
+    let Some(Resources { keys, range, fence, leases }) = properties.resources else {
+        return Err(forbidden("only the node's owner may send this request"));
+    };
+
+    if let Some(range) = range {
+        let range: Keys = range.clone().try_into()?;
+        caller.check(Permission::Known, &[resource(&range)])?;
+        if properties.effect != Effect::Read {
+            let (Keys::One(first) | Keys::Range { start: first, .. }) = range;
             caller.written().note(first);
         }
     }
-    let properties = request.properties();
     properties.registry_changes.iter().for_each(|(key, _)| caller.written().note(&key.0));
     properties.audit.iter().for_each(|audit| caller.written().note(&audit.subject));
-    let (keys, leases) = referenced_keys_and_leases(request, caller);
-    keys.into_iter().try_for_each(|key| caller.check_key(&key.0))?;
+
+    // A confined singleton may fence its writes with its own lock.
+    let lock = fence.map(|fence| &fence.name).filter(|name| {
+        caller.grant().is_none_or(|grant| name.0 != format!("{APPS}{}", grant.app).as_bytes())
+    });
+    keys.into_iter().chain(lock).try_for_each(|key| caller.check_key(&key.0))?;
     for lease in leases {
         check_lease(state, caller, lease).await?;
     }
@@ -257,22 +263,17 @@ pub(super) async fn note_owner(
     lease: u64,
 ) -> Result<(), Problem> {
     let Some(id) = caller.lease_owner() else { return Ok(()) };
-    let (value, given) = (Blob::from(id.as_bytes()), GivenDoc::default());
-    let note =
-        ClusterRequest::Put { key: lease_owner_key(lease), value, lease: Some(lease), given };
-    cluster::of_program(&state.handles, TIMEOUT_MS, note).await?;
-    Ok(())
+    Ok(cluster::record_lease_owner(&state.handles, TIMEOUT, lease, id).await?)
 }
 
-/// Responds with a cluster answer, in the form that `--json` prints.
-pub(super) fn json_response(answer: Answer) -> Response {
-    let document = Reply::Cluster(answer).document();
-    Json(document.expect("replies are always serializable")).into_response()
+/// Responds with a reply, in the form that `--json` prints.
+pub(super) fn json_response(reply: impl ReplyType) -> Response {
+    Json(reply.erase().to_value()).into_response()
 }
 
 /// Checks that the caller may use a lease.
 async fn check_lease(state: &ApiState, caller: &Caller, lease: u64) -> Result<(), Problem> {
-    let cluster = state.handles.node.cluster().with_timeout(Duration::from_millis(TIMEOUT_MS));
+    let cluster = state.handles.node.cluster().with_timeout(TIMEOUT);
     let decided = Box::pin(caller.authorize_lease(&cluster, None, lease)).await;
     match decided.map_err(|error| cluster::lookup_failure(&state.handles, &error))? {
         Ok(()) => Ok(()),
@@ -282,77 +283,6 @@ async fn check_lease(state: &ApiState, caller: &Caller, lease: u64) -> Result<()
         }
         Err(denial) => Err(forbidden(caller.explain(denial))),
     }
-}
-
-fn lease_owner_key(lease: u64) -> Blob {
-    Blob(format!("{}{lease}", cluster::LEASES).into_bytes())
-}
-
-async fn cluster_request(state: &ApiState, request: ClusterRequest) -> Result<Answer, Failure> {
-    match cluster::answer(&state.handles, TIMEOUT_MS, request).await {
-        Reply::Cluster(answer) => Ok(answer),
-        Reply::Failure(failure) => Err(failure),
-        other => unreachable!("unexpected reply to a cluster request: {other:?}"),
-    }
-}
-
-/// Returns the keys and lock names, and the leases, that a request refers to.
-fn referenced_keys_and_leases<'a>(
-    request: &'a ClusterRequest,
-    caller: &Caller,
-) -> (Vec<&'a Blob>, BTreeSet<u64>) {
-    // A confined singleton may fence its writes with its own lock.
-    let is_foreign = |name: &&Blob| {
-        caller.grant().is_none_or(|grant| name.0 != format!("{APPS}{}", grant.app).as_bytes())
-    };
-    let (mut keys, mut leases) = (Vec::new(), BTreeSet::new());
-    match request {
-        ClusterRequest::Grant { .. }
-        | ClusterRequest::GrantId { .. }
-        | ClusterRequest::Range { .. }
-        | ClusterRequest::WatchRange { .. } => {}
-        ClusterRequest::DeleteRange { fence, .. } => {
-            keys.extend(fence.iter().map(|fence| &fence.name).filter(is_foreign));
-        }
-        ClusterRequest::Get { key, .. }
-        | ClusterRequest::Name { name: key }
-        | ClusterRequest::WaitLeader { name: key }
-        | ClusterRequest::Release { name: key, .. } => {
-            keys.push(key);
-        }
-        ClusterRequest::KeepAlive { lease } | ClusterRequest::Revoke { lease } => {
-            leases.extend([*lease]);
-        }
-        ClusterRequest::Campaign { name, lease, .. } | ClusterRequest::Withdraw { name, lease } => {
-            keys.push(name);
-            leases.extend([*lease]);
-        }
-        ClusterRequest::Put { key, lease, given, .. } => {
-            keys.push(key);
-            keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
-            leases.extend(lease);
-        }
-        ClusterRequest::Delete { key, given } => {
-            keys.push(key);
-            keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
-        }
-        ClusterRequest::Txn(txn) => {
-            keys.extend(txn.conditions().map(|compare| &compare.key));
-            keys.extend(txn.fence.iter().map(|fence| &fence.name).filter(is_foreign));
-            for step in txn.ops() {
-                match step {
-                    OpDoc::Txn(_) => {}
-                    OpDoc::Delete { key } | OpDoc::Get { key } => keys.push(key),
-                    OpDoc::Put { key, lease, .. } => {
-                        keys.push(key);
-                        leases.extend(lease);
-                    }
-                }
-            }
-        }
-        other => unreachable!("this request is not available over HTTP: {other:?}"),
-    }
-    (keys, leases)
 }
 
 /// The precondition that `If-Match` and `If-None-Match` place on a key.
@@ -416,18 +346,5 @@ mod tests {
             assert_eq!(read(header::IF_MATCH, other), Precondition::Other, "{other}");
         }
         assert_eq!(read(header::IF_NONE_MATCH, "\"42\""), Precondition::Other);
-    }
-
-    #[test]
-    fn every_key_and_lease_of_a_transaction_is_checked() {
-        let txn = r#"{"compare": [{"key": "a", "subject": {"version": 1}, "relation": "="}],
-            "then": [{"put": {"key": "b", "value": "", "lease": 7}}, {"get": {"key": "c"}}],
-            "otherwise": [{"delete": {"key": "d"}}, {"put": {"key": "e", "value": ""}}],
-            "fence": {"name": "f", "token": 1}}"#;
-        let request = ClusterRequest::Txn(serde_json::from_str(txn).unwrap());
-        let (mut keys, leases) = referenced_keys_and_leases(&request, &Caller::default());
-        keys.sort();
-        let keys: Vec<u8> = keys.iter().flat_map(|key| key.0.clone()).collect();
-        assert_eq!((&keys[..], leases), (&b"abcdef"[..], BTreeSet::from([7])));
     }
 }

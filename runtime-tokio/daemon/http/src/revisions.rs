@@ -3,6 +3,7 @@
 //! same on every node of the cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -20,12 +21,14 @@ use super::events::{
 };
 use super::extract::QueryParams;
 use super::problem::Problem;
+use quorate_control::declaration::Request;
 use quorate_control::execute::execute;
-use quorate_control::protocol::cluster::{Answer, ChangeDoc, ClusterRequest, TargetDoc};
-use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
+use quorate_control::operations::registry::Watch;
+use quorate_control::protocol::cluster::{ChangeDoc, TargetDoc};
+use quorate_control::protocol::{Blob, Code, Failure, Reply};
 
-/// Timeout of the quorum read of the initial state, in milliseconds.
-const QUORUM_TIMEOUT_MS: u64 = 5_000;
+/// Timeout of the quorum read of the initial state.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's position in a registry watch: it has the first `changes` changes of `revision`, and
 /// all earlier revisions. Zero while the initial state is being sent.
@@ -110,8 +113,7 @@ struct Changes {
 impl Changes {
     fn begin(state: &ApiState, target: TargetDoc, from: Option<u64>) -> Changes {
         let (sender, replies) = mpsc::channel(QUEUE);
-        let cluster_request = Box::new(ClusterRequest::Watch { target: target.clone(), from });
-        let request = Request::Cluster { timeout_ms: QUORUM_TIMEOUT_MS, ask: cluster_request };
+        let request = Request::within(QUORUM_TIMEOUT, Watch { target: target.clone(), from });
         let work = task::spawn(execute(Arc::clone(&state.handles), request, sender));
         Changes { api: state.clone(), target, replies, _work: AbortOnDropHandle::new(work) }
     }
@@ -130,8 +132,8 @@ async fn stream_changes(
     let mut resume_at = resume_at.unwrap_or_default();
     loop {
         match next {
-            Some(Reply::Cluster(Answer::Change(change))) => {
-                let id = match &change {
+            Some(ref reply) if let Some(change) = reply.get::<ChangeDoc>() => {
+                let id = match change {
                     ChangeDoc::Now(_) => Some(position),
                     // A reconnecting client keeps its position until the next change.
                     ChangeDoc::Live { .. } if resume_at.revision > 0 => None,
@@ -144,14 +146,13 @@ async fn stream_changes(
                 let has = position.revision > 0
                     && position.revision == resume_at.revision
                     && position.changes <= resume_at.changes;
-                let key = match &change {
+                let key = match change {
                     ChangeDoc::Now(item) | ChangeDoc::Put { item, .. } => Some(&item.key),
                     ChangeDoc::Deleted { key, .. } => Some(key),
                     ChangeDoc::Live { .. } | ChangeDoc::Name { .. } => None,
                 };
                 if !has && key.is_none_or(|key| watched.shows(&key.0)) {
-                    let change = Reply::Cluster(Answer::Change(change));
-                    events.send_reply(&change, id.map(WatchPosition::id)).await?;
+                    events.send_reply(reply, id.map(WatchPosition::id)).await?;
                 }
             }
             Some(Reply::Failure(failure)) if is_unknown(&failure) => {

@@ -6,16 +6,15 @@ use axum::response::{IntoResponse, Response};
 use super::extract::LastSegment;
 use super::problem::Problem;
 use super::{ApiState, documents};
-use quorate_control::protocol::Request;
-use quorate_control::protocol::rollout::RolloutRequest;
+use quorate_control::operations::rollout::Status;
 
 /// Returns the rollout status of one version, with the nodes' reports.
 pub(super) async fn version(
     state: ApiState,
     LastSegment(version): LastSegment,
 ) -> Result<Response, Problem> {
-    let request = RolloutRequest::Status { version: Some(version) };
-    let mut documents = documents(&state.run_request(Request::Rollout { ask: request }).await?);
+    let request = Status { version: Some(version) };
+    let mut documents = documents(&state.run_request(request.into()).await?);
     let reports = documents.split_off(1);
     let mut status = documents.remove(0);
     status["reports"] = reports.into();

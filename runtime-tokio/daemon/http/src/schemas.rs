@@ -14,13 +14,15 @@ use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+pub(super) use quorate_control::declaration::route::{of, replies_of};
+
 use super::constraints;
 
 /// The prefix of references to named schemas.
 pub(super) const COMPONENTS: &str = "#/components/schemas/";
 
 /// Derives schemas, either of what the node accepts or of what it sends.
-pub(super) struct Schemas(SchemaGenerator);
+pub(super) struct Schemas(pub(super) SchemaGenerator);
 
 /// A definition whose name may be left to the path.
 pub(super) struct NewDefinition;
@@ -36,13 +38,6 @@ impl JsonSchema for NewDefinition {
         required.into_iter().for_each(|fields| fields.retain(|field| field != "name"));
         schema
     }
-}
-
-/// Derives the schema of a request or a response.
-pub(super) type Derive = fn(&mut Schemas) -> Value;
-
-pub(super) fn of<T: JsonSchema>(schemas: &mut Schemas) -> Value {
-    schemas.of::<T>()
 }
 
 pub(super) fn list(item: Value) -> Value {
@@ -84,18 +79,6 @@ impl Schemas {
 
     pub(super) fn of<T: JsonSchema>(&mut self) -> Value {
         self.0.subschema_for::<T>().to_value()
-    }
-
-    /// Returns the schema of one variant of a reply, without its tag.
-    pub(super) fn variant<T: JsonSchema>(&mut self, name: &str) -> Value {
-        let mut all = T::json_schema(&mut self.0).to_value();
-        let tag = if T::schema_name() == "Reply" { "reply" } else { "answer" };
-        let mut variants = all["oneOf"].as_array_mut().into_iter().flatten();
-        let found = variants.find(|it| it["properties"][tag]["const"] == name);
-        let mut schema = found.unwrap_or_else(|| panic!("there is no reply `{name}`")).take();
-        schema["properties"].as_object_mut().map(|fields| fields.remove(tag));
-        schema["required"].as_array_mut().into_iter().for_each(|all| all.retain(|it| it != tag));
-        schema
     }
 
     /// Returns the schema of an error response.

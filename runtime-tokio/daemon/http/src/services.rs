@@ -17,12 +17,9 @@ use super::extract::QueryParams;
 use super::keys::document;
 use super::problem::Problem;
 use super::{ApiState, documents};
-use quorate_control::protocol::service::{ServiceAnswer, ServiceRequest};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::operations::service::{Deregister, Find, Register, ServiceChange, Watch};
+use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::service::known;
-
-/// Timeout of each cluster request, in milliseconds.
-const TIMEOUT_MS: u64 = 5_000;
 
 /// Query parameters as name-value pairs. A name may be repeated.
 pub(super) type Pairs = Vec<(String, String)>;
@@ -47,7 +44,7 @@ pub(super) async fn search(
 }
 
 async fn instances(state: &ApiState, wanted: Filter) -> Result<Json<Document>, Problem> {
-    let found = match ask(state, ServiceRequest::Find { wanted }).await {
+    let found = match state.run_request(Find { wanted }.into()).await {
         Err(Failure { code: Code::NotFound, .. }) => Vec::new(),
         found => found?,
     };
@@ -71,9 +68,7 @@ pub(super) async fn register(
         let message = "with a token, `check` must be `tcp:PORT`: only the user who owns the node may register HTTP checks";
         return Err(Problem::usage(message).denial());
     }
-    let registration = Box::new(registration);
-    let done =
-        ask(&state, ServiceRequest::Register { service, id: Some(id), registration }).await?;
+    let done = state.run_request(Register { service, id: Some(id), registration }.into()).await?;
     Ok(first(&done))
 }
 
@@ -85,7 +80,7 @@ pub(super) async fn deregister(
 ) -> Result<Json<Document>, Problem> {
     let (service, id) = parse_path(uri.path())?;
     caller.written().note(format!("{service} {id}"));
-    let done = ask(&state, ServiceRequest::Deregister { service, id }).await?;
+    let done = state.run_request(Deregister { service, id }.into()).await?;
     Ok(first(&done))
 }
 
@@ -109,17 +104,8 @@ pub(super) async fn watch(
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Response, Problem> {
     let wanted = Filter { is_well: false, ..filter(query)? };
-    let request = request(ServiceRequest::Watch { wanted });
-    let is_change = |reply: &Reply| matches!(reply, Reply::Service(ServiceAnswer::Change(_)));
-    Events::relay(state, caller, request, is_change).await
-}
-
-pub(super) fn request(ask: ServiceRequest) -> Request {
-    Request::Service { timeout_ms: TIMEOUT_MS, ask }
-}
-
-async fn ask(state: &ApiState, ask: ServiceRequest) -> Result<Vec<Reply>, Failure> {
-    state.run_request(request(ask)).await
+    let is_change = |reply: &Reply| reply.get::<ServiceChange>().is_some();
+    Events::relay(state, caller, Watch { wanted }.into(), is_change).await
 }
 
 fn first(done: &[Reply]) -> Json<Document> {

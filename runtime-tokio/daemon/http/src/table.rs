@@ -1,27 +1,23 @@
-//! The route table: one row for each operation, with its permission, handler and documentation, in
-//! one file per subject. The comments on request bodies are their descriptions in OpenAPI.
+//! The route table: the routes that [operations](quorate_control::operations) declare, and those with a handler in
+//! this package, in one file per subject. A handler is for what only HTTP has, such as raw bodies and `ETag`s.
 
 mod administration;
 mod apps;
-mod cluster;
 mod common;
 mod deploys;
-mod mesh;
 mod mirrors;
 mod monitoring;
-mod node_keys;
 mod proofs;
-mod ranges;
 mod registry;
 mod rollouts;
 mod services;
 mod stores;
-mod traffic;
 mod zones;
 
 use std::sync::LazyLock;
 
 use axum::Json;
+use quorate_control::declaration::Declaration;
 use serde_json::json;
 
 use super::openapi::document;
@@ -42,7 +38,9 @@ pub fn openapi_document() -> &'static serde_json::Value {
 
 /// Returns the commands that have an operation.
 pub fn commands() -> impl Iterator<Item = &'static str> {
-    operations().flat_map(|operation| operation.cli).copied()
+    let routed = quorate_control::operations::all().filter(|it| it.all_routes().next().is_some());
+    let declared = routed.flat_map(|it| it.commands).map(|command| command.path);
+    operations().flat_map(|operation| operation.cli).copied().chain(declared)
 }
 
 /// Returns all routes.
@@ -52,19 +50,20 @@ pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
 }
 
 fn operations() -> impl Iterator<Item = &'static Operation> {
+    static DECLARED: LazyLock<Vec<Operation>> = LazyLock::new(|| {
+        let routes = quorate_control::operations::all().flat_map(Declaration::all_routes);
+        routes.map(|route| route.among_handlers()).collect()
+    });
+
     let subjects = [
+        &DECLARED[..],
         stores::OPERATIONS,
         proofs::OPERATIONS,
-        node_keys::OPERATIONS,
         registry::OPERATIONS,
-        ranges::OPERATIONS,
         services::OPERATIONS,
         apps::OPERATIONS,
         deploys::OPERATIONS,
-        traffic::OPERATIONS,
         zones::OPERATIONS,
-        mesh::OPERATIONS,
-        cluster::OPERATIONS,
         mirrors::OPERATIONS,
         rollouts::OPERATIONS,
         administration::OPERATIONS,

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::extract::{Key, QueryParams};
 use super::problem::Problem;
 use super::{ApiState, documents};
-use quorate_control::protocol::Request;
+use quorate_control::operations::keys::{Heads, History};
 
 /// Histories are read one at a time. The size of one is known only once it has been read, which is
 /// too late for the memory budget.
@@ -27,7 +27,7 @@ pub(super) struct HistoryQuery {
 /// Returns a key's heads, starting with the one that reads return. More than one head is a
 /// conflict.
 pub(super) async fn heads(state: ApiState, key: Key) -> Result<Response, Problem> {
-    let heads = state.run_request(Request::Heads { key: key.blob() }).await?;
+    let heads = state.run_request(Heads { key: key.blob() }.into()).await?;
     Ok(Json(json!({ "items": documents(&heads) })).into_response())
 }
 
@@ -39,6 +39,6 @@ pub(super) async fn history(
 ) -> Result<Response, Problem> {
     let limit = latest.limit.map_or(PAGE, NonZeroU64::get).min(PAGE);
     let _turn = READERS.acquire().await;
-    let writes = state.run_request(Request::History { key: key.blob(), limit }).await?;
+    let writes = state.run_request(History { key: key.blob(), limit }.into()).await?;
     Ok(Json(json!({ "items": documents(&writes) })).into_response())
 }

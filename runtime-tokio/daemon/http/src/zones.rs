@@ -11,8 +11,9 @@ use tokio::time::timeout;
 use super::extract::{QueryParams, Segment};
 use super::problem::Problem;
 use super::{ApiState, documents};
-use quorate_control::protocol::zone::{ZoneAnswer, ZoneDoc, ZoneRequest};
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::operations::zone::{Promote, Status};
+use quorate_control::protocol::zone::ZoneDoc;
+use quorate_control::protocol::{Failure, Reply};
 use quorate_control::report::Overview;
 
 /// Timeout of the zone status for the metrics, which are better incomplete than slow.
@@ -36,7 +37,7 @@ pub(super) async fn promote(
         return Err(Problem::usage("`yes` and `lossless` exclude each other: pass only one"));
     }
     let yes = yes || lossless;
-    let answer = documents(&ask(&state, ZoneRequest::Promote { name, yes, lossless }).await?).pop();
+    let answer = documents(&state.run_request(Promote { name, yes, lossless }.into()).await?).pop();
     if yes {
         return Ok(Json(answer));
     }
@@ -50,14 +51,7 @@ pub(super) async fn for_monitoring(state: &ApiState, overview: &Overview) -> Vec
     if !overview.has_zones || !overview.is_current {
         return Vec::new();
     }
-    let replies = timeout(MONITORING_TIMEOUT, ask(state, ZoneRequest::Status { name: None })).await;
-    let zone = |reply| match reply {
-        Reply::Zone(ZoneAnswer::Zone(zone)) => Some(*zone),
-        _ => None,
-    };
-    replies.into_iter().flatten().flatten().filter_map(zone).collect()
-}
-
-async fn ask(state: &ApiState, ask: ZoneRequest) -> Result<Vec<Reply>, Failure> {
-    state.run_request(Request::Zone { ask }).await
+    let replies =
+        timeout(MONITORING_TIMEOUT, state.run_request(Status { name: None }.into())).await;
+    replies.into_iter().flatten().flatten().filter_map(Reply::take).collect()
 }

@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use quorate_control::blob_stream::pieces_of;
+use quorate_control::declaration::Request;
+use quorate_control::operations::keys::{Batch, Get, GetLong, Heads, List};
+use quorate_control::operations::node::Ping;
 use quorate_control::protocol::{
-    BatchChange, Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc, VersionDoc,
+    BatchChange, Blob, Code, Failure, ItemDoc, Reply, ValueDoc, VersionDoc,
 };
 use quorate_control::session::Session;
 use tokio::runtime::Handle;
@@ -92,7 +95,7 @@ impl Store {
     fn probe(&self) -> Result<(), Failure> {
         let ping = async {
             let mut session = Session::open(&self.data, true).await?;
-            session.ask(Request::Ping).await?;
+            session.ask(Ping).await?;
             session.next().await.map(drop)
         };
         let answered =
@@ -133,11 +136,11 @@ impl Store {
 
     /// Makes sure of the connection before a write, which must not be repeated.
     fn connect(&mut self) -> Result<()> {
-        self.read(Request::Ping, |_| None::<()>).map(drop)
+        self.read(Ping.into(), |_| None::<()>).map(drop)
     }
 
     pub(crate) fn get(&mut self, key: &[u8]) -> Result<Option<ItemDoc>> {
-        Ok(self.read(Request::Get { key: key.into() }, item)?.pop())
+        Ok(self.read(Get { key: key.into() }.into(), Reply::take)?.pop())
     }
 
     /// Returns up to `limit` items that start with `prefix`, from the key `from` on.
@@ -147,7 +150,7 @@ impl Store {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<ItemDoc>> {
-        let request = Request::List {
+        let request = List {
             prefix: prefix.into(),
             from: (from > prefix).then(|| from.into()),
             to: None,
@@ -155,21 +158,18 @@ impl Store {
             lines: false,
             plain: false,
         };
-        self.read(request, item)
+        self.read(request.into(), Reply::take)
     }
 
     /// Returns the writes to `key` that no other write has superseded.
     pub(crate) fn heads(&mut self, key: &[u8]) -> Result<Vec<VersionDoc>> {
-        self.read(Request::Heads { key: key.into() }, |reply| match reply {
-            Reply::Version(version) => Some(*version),
-            _ => None,
-        })
+        self.read(Heads { key: key.into() }.into(), Reply::take)
     }
 
     /// Returns a range that is within the blob.
     pub(crate) fn read_blob(&mut self, reference: &[u8], range: Range<u64>) -> Result<Vec<u8>> {
         let pieces = self.read(blob_request(reference, &range), |reply| match reply {
-            Reply::Piece { piece, .. } => Some(piece),
+            Reply::Piece(piece) => Some(piece),
             _ => None,
         })?;
         whole(pieces.concat(), &range).ok_or(Errno::EIO)
@@ -182,7 +182,7 @@ impl Store {
             let mut session = Session::open(&data, true).await.ok()?;
             session.ask(request).await.ok()?;
             let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
-            while let Some(Reply::Piece { piece, .. }) = session.next().await.ok()? {
+            while let Some(Reply::Piece(piece)) = session.next().await.ok()? {
                 bytes.extend_from_slice(&piece);
             }
             whole(bytes, &range)
@@ -201,8 +201,8 @@ impl Store {
             None => BatchChange::Delete { key: Blob(key) },
         };
         self.connect()?;
-        let request = Request::Batch { changes: changes.into_iter().map(change).collect() };
-        self.exchange(request, &mut drop).map_err(|failure| self.errno(failure))
+        let request = Batch { changes: changes.into_iter().map(change).collect() };
+        self.exchange(request.into(), &mut drop).map_err(|failure| self.errno(failure))
     }
 
     /// Stores `source` as a blob at `key`. Returns its reference, unless another write has already
@@ -217,23 +217,18 @@ impl Store {
         let put = async { session.put_long(key.into(), &mut pieces_of(source)).await };
         let written = self.runtime.block_on(put).map_err(|failure| self.errno(failure))?;
         self.session = Some(session);
-        let Reply::Written(written) = written else { return Err(Errno::EIO) };
         let own = self.heads(key)?.into_iter().find(|head| head.hash == written.hash);
         Ok(own.and_then(|head| register(head.value?)))
     }
 }
 
 fn blob_request(reference: &[u8], range: &Range<u64>) -> Request {
-    Request::GetLong { reference: reference.into(), from: range.start, to: Some(range.end) }
+    GetLong { reference: reference.into(), from: range.start, to: Some(range.end) }.into()
 }
 
 /// Rejects a short read, which would pass for the end of the file.
 fn whole(bytes: Vec<u8>, range: &Range<u64>) -> Option<Vec<u8>> {
     (bytes.len() as u64 == range.end - range.start).then_some(bytes)
-}
-
-fn item(reply: Reply) -> Option<ItemDoc> {
-    if let Reply::Item(item) = reply { Some(item) } else { None }
 }
 
 /// Returns the bytes of a value, unless it is a counter or a set.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 pub use madsim::task::{AbortHandle, JoinError, JoinHandle, spawn, yield_now};
 use tokio::sync::watch;
+pub use tokio::task::coop;
 
 /// One in this many blocking jobs waits for a slow disk.
 const SLOW_JOBS: u64 = 8;

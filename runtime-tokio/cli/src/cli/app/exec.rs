@@ -9,15 +9,17 @@ use std::process::ExitCode;
 use clap::Args;
 use quorate_app_host::instances::exec::PIECE_BYTES;
 use quorate_app_host::terminal::encode_keys;
-use quorate_control::protocol::app::{AppAnswer, AppRequest};
+use quorate_control::declaration::Request;
+use quorate_control::operations::program::{
+    self, ExecInTerminal, ExecReply, ExecutingDoc, ExitedDoc, Input, OutputDoc, StackService,
+};
 use quorate_control::protocol::deploy::StackServiceRequest;
-use quorate_control::protocol::{Blob, Code, Failure, Reply};
+use quorate_control::protocol::{Blob, Code, Failure, Nothing, Reply};
 use quorate_control::session::{Session, ended};
 use quorate_core::apps::values::Name;
 use quorate_platform::sys;
 use tokio::task::spawn_blocking;
 
-use super::wrap_request;
 use crate::cli::remote::link;
 use terminal::RawTerminal;
 
@@ -53,7 +55,7 @@ pub(in crate::cli) async fn migrate(
     data: &Path,
     Migrate { name, command }: Migrate,
 ) -> Result<ExitCode, Failure> {
-    let request = AppRequest::Migrate { name, run: command };
+    let request = Request::from(program::Migrate { name, run: command });
     let result = execute(data, request.clone()).await;
     // A refusal may name the node that can do it.
     let node = result.as_ref().err().and_then(|it| it.detail.get("node")?.as_str());
@@ -67,21 +69,21 @@ pub(in crate::cli) async fn run(data: &Path, name: Name, exec: Exec) -> Result<E
     let Exec { on: node, service, command: run, no_terminal, .. } = exec;
     let request = match service {
         _ if !no_terminal && terminal::is_present() => {
-            AppRequest::ExecInTerminal { name, run, node, service }
+            ExecInTerminal { name, run, node, service }.into()
         }
         Some(service) => {
-            AppRequest::Service { name, service, ask: StackServiceRequest::Exec { run } }
+            StackService { name, service, ask: StackServiceRequest::Exec { run } }.into()
         }
-        None => AppRequest::Exec { name, run, node },
+        None => program::Exec { name, run, node }.into(),
     };
     execute(data, request).await
 }
 
-async fn execute(data: &Path, request: AppRequest) -> Result<ExitCode, Failure> {
-    let has_terminal = matches!(request, AppRequest::ExecInTerminal { .. });
+async fn execute(data: &Path, request: Request) -> Result<ExitCode, Failure> {
+    let has_terminal = request.get::<ExecInTerminal>().is_some();
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(wrap_request(request)).await?;
-    let Some(Reply::App(AppAnswer::Executing { id, .. })) = session.next().await? else {
+    session.ask(request).await?;
+    let Some(ExecutingDoc { id, .. }) = session.next().await?.and_then(Reply::take) else {
         return Err(ended());
     };
     let mut raw = has_terminal.then(RawTerminal::enter).transpose()?;
@@ -100,15 +102,17 @@ async fn execute(data: &Path, request: AppRequest) -> Result<ExitCode, Failure> 
 
 async fn print_output(session: &mut Session) -> Result<ExitCode, Failure> {
     loop {
-        let written = match session.next().await?.ok_or_else(ended)? {
-            Reply::App(AppAnswer::Output { bytes, stderr: true }) => {
+        let written = match session.next().await?.ok_or_else(ended)?.take() {
+            Some(ExecReply::Output(OutputDoc { bytes, stderr: true })) => {
                 sys::stderr().write_all(&bytes.0)
             }
-            Reply::App(AppAnswer::Output { bytes, .. }) => {
+            Some(ExecReply::Output(OutputDoc { bytes, .. })) => {
                 sys::stdout().write_all(&bytes.0).and_then(|()| sys::stdout().flush())
             }
-            Reply::App(AppAnswer::Exited { status }) => return Ok(ExitCode::from(status as u8)),
-            _ => Ok(()),
+            Some(ExecReply::Exited(ExitedDoc { status })) => {
+                return Ok(ExitCode::from(status as u8));
+            }
+            Some(ExecReply::Executing(_)) | None => Ok(()),
         };
         // A shell reports the same for a command whose reader has gone, as after `| head`.
         if written.as_ref().is_err_and(|it| it.kind() == std::io::ErrorKind::BrokenPipe) {
@@ -125,9 +129,7 @@ async fn send_input(
     mut raw: Option<&mut RawTerminal>,
 ) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    let mut send = async |bytes| {
-        session.last_reply(wrap_request(AppRequest::Input { id, bytes: Blob(bytes) })).await
-    };
+    let mut send = async |bytes| session.last::<Nothing>(Input { id, bytes: Blob(bytes) }).await;
     loop {
         let mut read = spawn_blocking(|| {
             let mut piece = vec![0; PIECE_BYTES];

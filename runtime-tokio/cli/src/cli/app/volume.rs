@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use quorate_control::declaration::Request;
+use quorate_control::operations::app::{ExportVolume, ImportVolume};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppRequest;
 use quorate_core::apps::values::Name;
 
 use super::parse_point_in_time;
@@ -54,16 +55,14 @@ pub(in crate::cli) fn absolute(path: PathBuf) -> Result<String, Failure> {
 }
 
 impl VolumeCommand {
-    pub(in crate::cli) fn request(self) -> Result<AppRequest, Failure> {
+    pub(in crate::cli) fn request(self) -> Result<Request, Failure> {
         Ok(match self {
-            VolumeCommand::Import { name, from, volume, overwrite } => AppRequest::ImportVolume {
-                name,
-                volume,
-                from: from.map(absolute).transpose()?,
-                overwrite,
-            },
+            VolumeCommand::Import { name, from, volume, overwrite } => {
+                let from = from.map(absolute).transpose()?;
+                ImportVolume { name, volume, from, overwrite }.into()
+            }
             VolumeCommand::Export { name, to, path, at, volume } => {
-                AppRequest::ExportVolume { name, volume, to: absolute(to)?, path, at_ms: at }
+                ExportVolume { name, volume, to: absolute(to)?, path, at_ms: at }.into()
             }
         })
     }

@@ -1,58 +1,18 @@
 //! The output of `quorate backup`.
 
 use quorate_backup::{Collected, Listing, Location, Manifest};
+use quorate_control::operations::backup::{contents, summary};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::backup::{BackupDoc, BackupStatusDoc, RestoreScope};
-use quorate_units::format_millis;
+use quorate_control::protocol::backup::{BackupDoc, RestoreScope};
 use serde_json::{Value, json};
 
 use crate::cli::output::Output;
 use crate::cli::text::{size, utc};
 
-pub(super) fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
-pub(super) fn contents(backup: &BackupDoc) -> String {
-    // A snapshot of one application has no store.
-    if backup.stores.is_empty() && !backup.databases.is_empty() {
-        return backup.databases.join(", ");
-    }
-    let mut parts = vec![format!(
-        "{} with {}",
-        count(backup.stores.len() as u64, "store"),
-        count(backup.keys, "key")
-    )];
-    parts.extend((backup.blobs > 0).then(|| count(backup.blobs, "blob")));
-    parts.extend(
-        backup.registry_keys.map(|keys| format!("the registry with {}", count(keys, "key"))),
-    );
-    parts.extend(
-        (!backup.databases.is_empty()).then(|| count(backup.databases.len() as u64, "database")),
-    );
-    parts.join(", ")
-}
-
 /// Prints `document` with `--json`, and `text` otherwise.
 fn print_json_or_text(output: &mut Output, document: &Value, text: &str) -> Result<(), Failure> {
     let line = if output.is_json() { format!("{document}\n") } else { format!("{text}\n") };
     output.raw(line.as_bytes())
-}
-
-pub(super) fn summary(backup: &BackupDoc) -> String {
-    let shipped = backup.increments.map_or_else(String::new, |it| {
-        format!("; {} up to {}", count(it.count, "increment"), utc(it.until_ms))
-    });
-    format!(
-        "{}  {}  node {:.10}  {:<9}  {:>9}  {}{}{shipped}",
-        backup.id,
-        utc(backup.created_ms),
-        backup.node,
-        if backup.scheduled { "scheduled" } else { "manual" },
-        size(backup.bytes),
-        if backup.complete { "" } else { "INCOMPLETE: " },
-        contents(backup),
-    )
 }
 
 pub(super) fn listing(
@@ -141,17 +101,4 @@ pub(super) fn restored(
     let document =
         json!({ "restored": scope, "backup": backup, "todo": todo, "left_out": left_out });
     print_json_or_text(output, &document, &text)
-}
-
-/// The `backup` row of `quorate status`.
-pub(in crate::cli) fn status_line(status: &BackupStatusDoc) -> String {
-    let mut parts = vec![match &status.last {
-        Some(last) => format!("{} in {}", utc(last.created_ms), last.location),
-        None => "none yet".to_owned(),
-    }];
-    if let (Some(location), Some(every_ms)) = (&status.location, status.every_ms) {
-        parts.push(format!("scheduled every {} to {location}", format_millis(every_ms)));
-    }
-    parts.extend(status.error.clone());
-    parts.join("; ")
 }

@@ -6,15 +6,16 @@ use clap::Args;
 use quorate_backup::{Listing, Manifest, Repository};
 use quorate_control::backup::increments::{self, RolledForward};
 use quorate_control::backup::{failure, stage};
+use quorate_control::client::prompt::require_confirmation;
+use quorate_control::operations::backup::{self, CheckRestore, Hold, OverwritesDoc, RestoreReply};
 use quorate_control::protocol::backup::{
-    BackupAnswer, BackupRequest, IncrementsDoc, RestoreOptions, RestoreScope,
+    IncrementsDoc, ProgressDoc, RestoreOptions, RestoreScope, RestoredDoc,
 };
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Code, Failure};
 use quorate_control::session::Session;
 
 use super::progress::Progress;
 use super::{Source, ask, print};
-use crate::cli::consent::require_confirmation;
 use crate::cli::output::Output;
 use crate::cli::remote::link;
 use crate::cli::text::utc;
@@ -105,15 +106,10 @@ async fn confirm(
     manifest: &Manifest,
     options: &mut RestoreOptions,
 ) -> Result<Session, Failure> {
-    let check = BackupRequest::CheckRestore {
-        scope: options.scope.clone(),
-        origin: manifest.origin.clone(),
-    };
+    let check = CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
     let mut session = ask(data, check).await?;
     while let Some(reply) = session.next().await? {
-        if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
-            (reply, options.overwrite)
-        {
+        if let (Some(OverwritesDoc { what }), false) = (reply.take(), options.overwrite) {
             tokio::task::spawn_blocking(move || require_confirmation(&what))
                 .await
                 .map_err(|error| Failure::failed(error.to_string()))??;
@@ -130,7 +126,7 @@ async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), 
         return Ok(());
     }
     let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut session = ask(data, BackupRequest::Hold { file }).await?;
+    let mut session = ask(data, Hold { file }).await?;
     session.next().await?;
     holds.push(session);
     Ok(())
@@ -139,18 +135,20 @@ async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), 
 /// Lets the node restore the staged backup. Returns what is left to do, and what was left out.
 async fn apply(
     session: &mut Session,
-    request: BackupRequest,
+    request: backup::Restore,
     mut progress: Progress,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
-    session.ask(Request::Backup { ask: request }).await?;
+    session.ask(request).await?;
     let mut result = Default::default();
     while let Some(reply) = session.next().await? {
-        match reply {
-            Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
+        match reply.take() {
+            Some(RestoreReply::Progress(ProgressDoc { label, done, total })) => {
                 progress.show(&label, done, Some(total));
             }
-            Reply::Backup(BackupAnswer::Restored { todo, left_out }) => result = (todo, left_out),
-            _ => {}
+            Some(RestoreReply::Restored(RestoredDoc { todo, left_out })) => {
+                result = (todo, left_out);
+            }
+            None => {}
         }
     }
     Ok(result)
@@ -216,7 +214,7 @@ pub(super) async fn run(
         staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
     let _uploaded = link::current().map(|it| files::stage(it, staged.path())).transpose()?;
     let scope = options.scope.clone();
-    let request = BackupRequest::Restore { file: stage::name_of(&staged), options };
+    let request = backup::Restore { file: stage::name_of(&staged), options };
     let (todo, left_out) = apply(&mut session, request, progress).await?;
     left.extend(todo);
     print::restored((&manifest, &location), &scope, (&left, &left_out), output)

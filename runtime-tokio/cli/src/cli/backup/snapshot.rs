@@ -1,46 +1,50 @@
-//! `quorate app snapshot`.
+//! `quorate app snapshot export`, which writes a local file.
 
 use std::io::{Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use quorate_control::protocol::backup::{BackupAnswer, BackupRequest};
+use clap::Subcommand;
+use quorate_control::operations::backup::ExportDatabase;
+use quorate_control::protocol::backup::{ExportReply, MissingDoc};
 use quorate_control::protocol::{Failure, Reply};
+use quorate_core::apps::values::Name;
 use serde_json::json;
 
-use super::{ask, report};
-use crate::cli::app::SnapshotCommand;
+use super::ask;
 use crate::cli::output::Output;
 use crate::cli::own_files;
 use crate::cli::text::size;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(in crate::cli) enum SnapshotCommand {
+    /// Write a consistent copy of a database to a new SQLite file, or its volumes to an archive
+    #[command(display_order = 100)]
+    Export {
+        /// The application's name
+        name: Name,
+        /// The file to create
+        file: PathBuf,
+        /// The database to export, if the application has several
+        #[arg(long, value_name = "NAME")]
+        database: Option<Name>,
+        /// The snapshot, by its id or number [default: the current state]
+        #[arg(long)]
+        id: Option<String>,
+    },
+}
 
 pub(in crate::cli) async fn run(
     data: &Path,
     command: SnapshotCommand,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let request = match command {
-        SnapshotCommand::Create { name } => BackupRequest::CreateSnapshot { app: name },
-        SnapshotCommand::List { name } => BackupRequest::ListSnapshots { app: name },
-        SnapshotCommand::Export { name, file, database, id } => {
-            return export(
-                data,
-                BackupRequest::ExportDatabase { app: name, database, id },
-                &file,
-                output,
-            )
-            .await;
-        }
-    };
-    match ask(data, request).await?.next().await? {
-        Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
-        Some(reply) => output.reply(&reply).and_then(|_| output.end()),
-        None => Err(Failure::failed("the node sent no reply")),
-    }
+    let SnapshotCommand::Export { name, file, database, id } = command;
+    export(data, ExportDatabase { app: name, database, id }, &file, output).await
 }
 
 async fn export(
     data: &Path,
-    request: BackupRequest,
+    request: ExportDatabase,
     path: &Path,
     output: &mut Output,
 ) -> Result<(), Failure> {
@@ -60,13 +64,15 @@ async fn export(
     let (mut session, mut defect) = (ask(data, request).await?, None);
     while let Some(reply) = session.next().await? {
         match reply {
-            Reply::Piece { piece, .. } => file.write_all(&piece).map_err(failed)?,
-            // The node starts over with another replica.
-            Reply::Backup(BackupAnswer::PartStart { .. }) => {
-                file.rewind().and_then(|()| file.as_file().set_len(0)).map_err(failed)?;
-            }
-            Reply::Backup(BackupAnswer::Missing { what }) => defect = Some(what),
-            _ => {}
+            Reply::Piece(piece) => file.write_all(&piece).map_err(failed)?,
+            reply => match reply.take() {
+                // The node starts over with another replica.
+                Some(ExportReply::PartStart(_)) => {
+                    file.rewind().and_then(|()| file.as_file().set_len(0)).map_err(failed)?;
+                }
+                Some(ExportReply::Missing(MissingDoc { what })) => defect = Some(what),
+                _ => {}
+            },
         }
     }
     let bytes = file.as_file().sync_all().and_then(|()| file.stream_position()).map_err(failed)?;

@@ -4,9 +4,14 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_control::protocol::cluster::{Answer, ChangeDoc, ClusterRequest, HolderDoc, TargetDoc};
-use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
-use quorate_control::session::{Session, ended};
+use quorate_control::declaration::{Operation, Request};
+use quorate_control::operations::registry::{
+    Campaign, DoneDoc, Grant, GrantedDoc, HeldDoc, KeepAlive, Name, NameDoc, QueuedDoc, Release,
+    RenewedDoc, Revoke, Watch, Withdraw,
+};
+use quorate_control::protocol::cluster::{ChangeDoc, HolderDoc, TargetDoc};
+use quorate_control::protocol::{Blob, Code, Failure, Reply};
+use quorate_control::session::{REPLY_GRACE, Session, ended, no_reply};
 use quorate_core::client::{Call, Response};
 use quorate_core::cluster::{self, ClientRequest, Error, Reach, WatchUpdate};
 use quorate_core::machine::NodeId;
@@ -15,8 +20,6 @@ use quorate_runtime_tokio::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-
-use crate::cli::request::{REPLY_GRACE, no_reply};
 
 /// Timeout for a request whose result the caller needs.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,11 +49,11 @@ impl Calls {
     pub(super) fn perform(&mut self, call: Call) {
         match call {
             Call::Ask(asked) => {
-                let (ticket, (ask, limit)) = (asked.ticket, to_ask(asked));
+                let (ticket, request) = (asked.ticket, to_request(asked));
                 let mut line = self.idle.take().unwrap_or_else(|| NodeConnection::new(&self.data));
                 self.requests.spawn(task::boxed(async move {
-                    let answer = line.ask(ask, limit).await;
-                    (ticket, line, answer.and_then(to_reply))
+                    let answer = line.exchange(request).await;
+                    (ticket, line, answer.and_then(|reply| to_reply(&reply)))
                 }));
             }
             Call::Watch { watch, target: Target::Name(name), .. } => {
@@ -90,56 +93,56 @@ impl Calls {
 
 /// Returns the current holder of the lock `name`.
 pub(super) async fn holder(data: &Path, name: Blob) -> Result<Option<HolderDoc>, Failure> {
-    match NodeConnection::new(data).ask(ClusterRequest::Name { name }, BEST_EFFORT_TIMEOUT).await? {
-        Answer::Name { holder, .. } => Ok(holder),
-        other => Err(unexpected(&other)),
-    }
+    Ok(NodeConnection::new(data).ask(Name { name }, BEST_EFFORT_TIMEOUT).await?.holder)
 }
 
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Translates a candidate's request, and returns it with its timeout.
-fn to_ask(asked: ClientRequest) -> (ClusterRequest, Duration) {
+/// Translates a candidate's request.
+fn to_request(asked: ClientRequest) -> Request {
     let limit = Duration::from_millis(asked.timeout_ms);
     let command = match asked.request {
         cluster::Request::KeepAlive { lease } => {
-            return (ClusterRequest::KeepAlive { lease }, limit);
+            return Request::within(limit, KeepAlive { lease });
         }
         cluster::Request::Change(command) => command,
         other => unreachable!("a candidate whose watch never ends does not send {other:?}"),
     };
     match command {
-        Command::Grant { ttl_ms, .. } => (ClusterRequest::Grant { ttl_ms }, limit),
+        Command::Grant { ttl_ms, .. } => Request::within(limit, Grant { ttl_ms }),
         Command::Campaign { name, lease, priority, value } => {
             let (name, value) = (Blob(name.to_vec()), Blob(value.to_vec()));
-            (ClusterRequest::Campaign { name, lease, priority, value }, limit)
+            Request::within(limit, Campaign { name, lease, priority, value })
         }
         Command::Release { name, token } => {
-            (ClusterRequest::Release { name: Blob(name.to_vec()), token }, REQUEST_TIMEOUT)
+            Request::within(REQUEST_TIMEOUT, Release { name: Blob(name.to_vec()), token })
         }
         Command::Withdraw { name, lease } => {
-            (ClusterRequest::Withdraw { name: Blob(name.to_vec()), lease }, BEST_EFFORT_TIMEOUT)
+            Request::within(BEST_EFFORT_TIMEOUT, Withdraw { name: Blob(name.to_vec()), lease })
         }
-        Command::Revoke { lease } => (ClusterRequest::Revoke { lease }, BEST_EFFORT_TIMEOUT),
+        Command::Revoke { lease } => Request::within(BEST_EFFORT_TIMEOUT, Revoke { lease }),
         other => unreachable!("a candidate does not send {other:?}"),
     }
 }
 
-fn to_reply(answer: Answer) -> Result<registry::Reply, Failure> {
+fn to_reply(reply: &Reply) -> Result<registry::Reply, Failure> {
     use registry::Reply as R;
-    Ok(match answer {
-        Answer::Granted { lease, ttl_ms } => R::Granted { lease, ttl_ms },
+    if let Some(&GrantedDoc { lease, ttl_ms }) = reply.get() {
+        Ok(R::Granted { lease, ttl_ms })
+    } else if let Some(RenewedDoc { ttl_ms, stepping_down }) = reply.get() {
         // The control protocol omits the revision, which a candidate does not use.
-        Answer::Renewed { ttl_ms, stepping_down } => {
-            R::Renewed { revision: 0, ttl_ms, stepping_down }
-        }
-        Answer::Held { token } => R::Held { token },
-        Answer::Queued { revision, before, token } => R::Queued { revision, before, token },
-        Answer::Done { revision } => R::Done { revision },
-        other => return Err(unexpected(&other)),
-    })
+        Ok(R::Renewed { revision: 0, ttl_ms: *ttl_ms, stepping_down: stepping_down.clone() })
+    } else if let Some(&HeldDoc { token }) = reply.get() {
+        Ok(R::Held { token })
+    } else if let Some(&QueuedDoc { revision, before, token }) = reply.get() {
+        Ok(R::Queued { revision, before, token })
+    } else if let Some(&DoneDoc { revision }) = reply.get() {
+        Ok(R::Done { revision })
+    } else {
+        Err(Failure::failed(format!("unexpected reply from the node: {reply:?}")))
+    }
 }
 
 /// A watch of a lock's holder that never ends. It starts, and resumes after any failure, with a
@@ -162,21 +165,16 @@ impl HolderWatch {
 
     async fn follow(&self) -> Result<std::convert::Infallible, Failure> {
         let mut line = NodeConnection::new(&self.data);
-        let read =
-            line.ask(ClusterRequest::Name { name: self.name.clone() }, REQUEST_TIMEOUT).await;
+        let read = line.ask(Name { name: self.name.clone() }, REQUEST_TIMEOUT).await;
         if read.as_ref().is_err_and(|failure| failure.code == Code::NotFound) {
             self.report(0, None).await;
         }
-        let (revision, holder) = match read? {
-            Answer::Name { revision, holder, .. } => (revision, holder),
-            other => return Err(unexpected(&other)),
-        };
+        let NameDoc { revision, holder, .. } = read?;
         self.report(revision, holder).await;
         let (target, from) = (TargetDoc::Name(self.name.clone()), Some(revision + 1));
-        let session = line.send(ClusterRequest::Watch { target, from }, REQUEST_TIMEOUT).await?;
+        let session = line.send(Request::within(REQUEST_TIMEOUT, Watch { target, from })).await?;
         while let Some(reply) = session.next().await? {
-            if let Reply::Cluster(Answer::Change(ChangeDoc::Name { revision, holder, .. })) = reply
-            {
+            if let Some(ChangeDoc::Name { revision, holder, .. }) = reply.take() {
                 self.report(revision, holder).await;
             }
         }
@@ -214,15 +212,20 @@ impl NodeConnection {
         NodeConnection { data: data.to_owned(), session: None }
     }
 
-    /// Sends a request, and returns its last reply. Waits for at most `limit` plus a short grace
+    /// Sends an operation, and returns its last reply. Waits for at most `limit` plus a short grace
     /// period.
-    pub(in crate::cli) async fn ask(
+    pub(in crate::cli) async fn ask<O: Operation>(
         &mut self,
-        request: ClusterRequest,
+        operation: O,
         limit: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<O::Reply, Failure> {
+        self.exchange(Request::within(limit, operation)).await?.take().ok_or_else(ended)
+    }
+
+    async fn exchange(&mut self, request: Request) -> Result<Reply, Failure> {
+        let limit = request.timeout();
         let answered = {
-            let work = pin!(self.ask_once(request, limit));
+            let work = pin!(self.exchange_once(request));
             timeout(limit + REPLY_GRACE, work).await
         };
         match answered {
@@ -240,37 +243,22 @@ impl NodeConnection {
         }
     }
 
-    async fn ask_once(
-        &mut self,
-        request: ClusterRequest,
-        limit: Duration,
-    ) -> Result<Answer, Failure> {
-        let session = self.send(request, limit).await?;
-        let mut answer = None;
+    async fn exchange_once(&mut self, request: Request) -> Result<Reply, Failure> {
+        let session = self.send(request).await?;
+        let mut last = None;
         while let Some(reply) = session.next().await? {
-            if let Reply::Cluster(one) = reply {
-                answer = Some(one);
-            }
+            last = Some(reply);
         }
-        answer.ok_or_else(ended)
+        last.ok_or_else(ended)
     }
 
-    async fn send(
-        &mut self,
-        request: ClusterRequest,
-        limit: Duration,
-    ) -> Result<&mut Session, Failure> {
+    async fn send(&mut self, request: Request) -> Result<&mut Session, Failure> {
         let session = match self.session.take() {
             Some(session) => session,
             None => Session::open(&self.data, true).await?,
         };
         let session = self.session.insert(session);
-        let timeout_ms = millis(limit);
-        session.ask(Request::Cluster { timeout_ms, ask: Box::new(request) }).await?;
+        session.ask(request).await?;
         Ok(session)
     }
-}
-
-fn unexpected(answer: &Answer) -> Failure {
-    Failure::failed(format!("unexpected reply from the node: {answer:?}"))
 }

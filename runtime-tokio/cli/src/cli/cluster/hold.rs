@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_control::protocol::cluster::HolderDoc;
 use quorate_control::protocol::{Blob, Failure};
+use quorate_control::session::REPLY_GRACE;
 use quorate_core::client::{Campaign, Candidate, Port, Response, Stage};
 use quorate_core::cluster::Loss;
 use quorate_core::machine::{NodeId, Time};
@@ -19,7 +20,6 @@ use quorate_runtime_tokio::clock::Clock;
 use tokio::time::timeout;
 
 use super::calls::{BEST_EFFORT_TIMEOUT, Calls, holder, millis};
-use crate::cli::request::REPLY_GRACE;
 
 /// The clock against which this process measures its lease.
 static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);

@@ -1,15 +1,11 @@
-//! The commands that need a cluster: membership, the registry, leader election and locks.
-//!
-//! Every command except `leader` and `lock` is one request to the running node. Those two acquire a
-//! lock ([`hold`]) and run a child process while they hold it ([`child`]).
+//! `quorate leader` and `quorate lock`, which acquire a lock ([`hold`]) and run a child process while they hold it
+//! ([`child`]).
 
 pub(super) mod args;
 pub(super) mod calls;
 mod child;
 pub(super) mod hold;
-pub(super) mod print;
 mod signals;
-pub(super) mod syntax;
 mod terminal;
 
 use std::ffi::OsString;
@@ -24,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::input::blob;
 use super::output::{note, print_line};
+use super::text::{line, short};
 use args::{Leader, Lock};
 use calls::{BEST_EFFORT_TIMEOUT, REQUEST_TIMEOUT, RETRY, millis};
 use child::Child;
@@ -229,13 +226,13 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 /// unknown.
 async fn wait_timed_out(candidacy: &Candidacy, name: &Blob, wait: Option<Duration>) -> Failure {
     let holder = candidacy.holder().await;
-    let name = print::line(name);
+    let name = line(name);
     let waited = format_millis(millis(wait.unwrap_or_default()));
     let timed_out = |who: &str| format!("timed out after {waited} waiting for `{name}`: {who}");
     let who = match holder {
         Ok(Some(holder)) => {
             let HolderDoc { node, token, .. } = holder;
-            format!("{} holds it, token {token}", print::short_id(&node))
+            format!("{} holds it, token {token}", short(&node))
         }
         Err(failure) if failure.code == Code::Unreachable => {
             return Failure { message: timed_out(&failure.message), ..failure };
@@ -301,7 +298,7 @@ async fn release_lock(hold: HeldLock, loss: Loss) {
 }
 
 fn lost(hold: &HeldLock, loss: Loss, and: &str) -> Failure {
-    let (name, token) = (print::line(hold.name()), hold.token);
+    let (name, token) = (line(hold.name()), hold.token);
     let message = format!("lost `{name}` (token {token}): {loss}{and}");
     let why = match loss {
         Loss::Expired => "expired",
@@ -330,7 +327,7 @@ impl Reporter {
         let document = serde_json::json!({
             "event": "holding", "name": name, "token": token, "lease": lease,
         });
-        self.emit(&document, &format!("leading `{}`, token {token}", print::line(name)))
+        self.emit(&document, &format!("leading `{}`, token {token}", line(name)))
     }
 
     async fn waiting(&self, candidacy: &Candidacy, name: &Blob, before: u32) {
@@ -343,7 +340,7 @@ impl Reporter {
             0 => String::new(),
             n => format!("; {n} other candidates are ahead"),
         };
-        let (name, node) = (print::line(name), print::short_id(&holder.node));
+        let (name, node) = (line(name), short(&holder.node));
         let token = holder.token;
         let text = format!("waiting for `{name}`: {node} holds it, token {token}{others}");
         // Ignore a write error here: the later "leading" message fails in the same way and ends the
@@ -359,7 +356,7 @@ impl Reporter {
             let document = serde_json::json!({ "event": "unreachable", "name": name, "why": why });
             note(&document.to_string());
         } else {
-            note(&format!("waiting for `{}`: {why}", print::line(name)));
+            note(&format!("waiting for `{}`: {why}", line(name)));
         }
     }
 

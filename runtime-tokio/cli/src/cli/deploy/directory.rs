@@ -5,8 +5,9 @@
 
 use std::path::Path;
 
-use quorate_control::protocol::app::{AppAnswer, AppDoc, AppRequest};
-use quorate_control::protocol::{Failure, Reply};
+use quorate_control::operations::app::Status;
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::app::{AppDoc, AppState};
 use quorate_control::session::Session;
 use quorate_core::apps::values::Name;
 use quorate_stack::Files;
@@ -14,7 +15,7 @@ use serde::Deserialize;
 
 use super::origin;
 use super::stack::failure;
-use crate::cli::app_requests::{definition_of, wrap_request};
+use crate::cli::app_requests::definition_of;
 
 /// The rest of a definition may need files that only a deploy has, such as its `env_file`.
 #[derive(Deserialize)]
@@ -35,7 +36,7 @@ pub(in crate::cli) async fn application(data: &Path, given: Option<Name>) -> Res
     for app in applications(data).await? {
         let Ok(name) = app.name.parse::<Name>() else { continue };
         // Without a quorum, the status has no services.
-        let may_be_stack = !app.deployment.services.is_empty() || app.state == "unknown";
+        let may_be_stack = !app.deployment.services.is_empty() || app.state == AppState::Unknown;
         let is_own = defined.contains(&name)
             || may_be_stack
                 && definition_of(data, &name)
@@ -70,13 +71,6 @@ fn name_in(path: &Path) -> Result<Name, Failure> {
 
 async fn applications(data: &Path) -> Result<Vec<AppDoc>, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(wrap_request(AppRequest::Status { name: None })).await?;
-
-    let mut all = Vec::new();
-    while let Some(reply) = session.next().await? {
-        if let Reply::App(AppAnswer::App(app)) = reply {
-            all.push(*app);
-        }
-    }
+    let all = session.all(Status { name: None }).await?;
     session.close().await.map(|()| all)
 }

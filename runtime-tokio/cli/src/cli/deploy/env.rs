@@ -4,8 +4,9 @@ use std::io::Write;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
+use quorate_control::operations::deploy::DeployStack;
+use quorate_control::operations::secret::prompt_for_value;
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::app::AppRequest;
 use quorate_control::protocol::deploy::StackUpload;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::Origin;
@@ -16,11 +17,10 @@ use quorate_stack::{Project, Stored};
 use serde_json::json;
 
 use super::stack::{failure, recall};
-use crate::cli::app::print::plain;
-use crate::cli::app::secret::prompt;
 use crate::cli::input;
 use crate::cli::output::{Output, note};
 use crate::cli::remote::link;
+use crate::cli::text::plain;
 
 /// A shorter value is often part of another by chance.
 const MIN_DISTINCT_BYTES: usize = 8;
@@ -172,7 +172,7 @@ fn assignment(argument: &str) -> Result<(String, Option<String>), Failure> {
     }
     let value: Value = match value {
         Some(value) => return Ok((name.to_owned(), Some(value.to_owned()))),
-        None if sys::stdin().is_terminal() => prompt(name)
+        None if sys::stdin().is_terminal() => prompt_for_value(name)
             .map_err(|error| input::unreadable(Path::new("the terminal"), &error))?
             .into(),
         None => input::read_secret(Path::new("-"), MAX_VALUE_BYTES as u64)?.into(),
@@ -226,7 +226,7 @@ async fn change(
     let mut origin = Origin::default();
     origin.author = link::person();
     let definition = Box::new(definition);
-    let request = AppRequest::DeployStack { definition, upload, origin, expected, dry_run: false };
+    let request = DeployStack { definition, upload, origin, expected, dry_run: false };
     match super::submit(data, request, out).await? {
         Some(number) => super::follow(data, name, Some(number), out).await,
         None => Ok(()),

@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_control::client::definition;
 use quorate_control::protocol::Failure;
 use quorate_core::apps::deploy::Origin;
 use quorate_stack::{USUAL_NAMES, dockerfile_at};
-
-use crate::cli::app::file;
 
 /// The file that is used if there are several definitions.
 const DEFAULT_FILE: &str = "quorate.app.toml";
@@ -61,7 +60,7 @@ fn looks_like_definition(path: &Path) -> bool {
     };
     let has_program = |text: String| has_key(&text, &["run", "image", "unit", "artifact"]);
     path.extension().is_some_and(|it| it == "toml")
-        && (file::read(path).is_ok() || std::fs::read_to_string(path).is_ok_and(has_program))
+        && (definition::read(path).is_ok() || std::fs::read_to_string(path).is_ok_and(has_program))
 }
 
 /// Returns the user, and the commit of the repository that has the definition `file`.

@@ -4,9 +4,9 @@ use quorate_control::protocol::Failure;
 use quorate_core::apps::stack::plan::{Choice, Question, Topic};
 use quorate_platform::sys::{self, IsTerminal};
 
-use crate::cli::app::print::plain;
-use crate::cli::consent::prompt;
 use crate::cli::output::{Output, note};
+use crate::cli::prompt::prompt;
+use crate::cli::text::plain;
 
 /// Returns the user's answers to the questions in a refusal. Fails if it has none, or without a terminal.
 pub(super) fn answer(refusal: Failure, out: &Output) -> Result<Vec<Choice>, Failure> {

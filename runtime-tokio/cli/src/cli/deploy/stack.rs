@@ -8,9 +8,9 @@ mod inputs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_control::protocol::app::{AppAnswer, AppRequest};
-use quorate_control::protocol::deploy::StackUpload;
-use quorate_control::protocol::{Code, Failure, Reply};
+use quorate_control::operations::deploy::{self, DeployStack};
+use quorate_control::protocol::deploy::{ProjectDoc, StackUpload};
+use quorate_control::protocol::{Code, Failure};
 use quorate_control::session::Session;
 use quorate_core::apps::stack::plan::{Answer, Answers, Choice};
 use quorate_core::apps::values::Name;
@@ -20,7 +20,6 @@ use quorate_stack::{
 
 use super::{origin, questions};
 use crate::cli::app::volume::absolute;
-use crate::cli::app::wrap_request;
 use crate::cli::app_requests::definition_of;
 use crate::cli::output::{Output, note};
 use crate::cli::remote::images::{self, Built};
@@ -169,11 +168,11 @@ pub(super) async fn recall(data: &Path, name: &Name) -> Result<(Earlier, bool), 
     }
 
     let mut session = Session::open_soon(data, true).await?;
-    let reply = session.last_reply(wrap_request(AppRequest::Project { name: name.clone() })).await;
+    let reply = session.last::<ProjectDoc>(deploy::Project { name: name.clone() }).await;
     session.close().await?;
     let doc = match reply {
-        Ok(Some(Reply::App(AppAnswer::Project(doc)))) => doc,
-        Ok(_) => {
+        Ok(Some(doc)) => doc,
+        Ok(None) => {
             return Err(Failure::failed("the node has not sent the stack's project: try again"));
         }
         Err(failure) if failure.code == Code::NotFound => return Ok((earlier, false)),
@@ -194,7 +193,7 @@ async fn prepare(
     paths: &[PathBuf],
     options: &StackOptions,
     dry_run: bool,
-) -> Result<(Name, AppRequest), Failure> {
+) -> Result<(Name, DeployStack), Failure> {
     let compose = Compose::find().map_err(failure)?;
     let mut files = Files::new(paths).map_err(failure)?;
     let mut inputs =
@@ -248,7 +247,7 @@ async fn prepare(
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     let origin = origin::of(&files.checkout.directory.join(USUAL_NAMES[0]));
     let definition = Box::new(definition);
-    Ok((name, AppRequest::DeployStack { definition, upload, origin, expected, dry_run }))
+    Ok((name, DeployStack { definition, upload, origin, expected, dry_run }))
 }
 
 /// A stack stays the project that it began as, whatever a later checkout's directory is called.

@@ -1,14 +1,17 @@
 //! The sample application of `quorate dev --sample`.
 
 use std::path::Path;
+use std::time::Duration;
 
-use quorate_control::protocol::app::AppRequest;
-use quorate_control::protocol::{Failure, Request};
+use quorate_control::declaration::Request;
+use quorate_control::operations::deploy::Apply;
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::app::DoneDoc;
 use quorate_control::session::Session;
 use serde_json::json;
 
 const PROGRAM: &str = include_str!("../../../../../docs/examples/shop.py");
-const TIMEOUT_MS: u64 = 30_000;
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const USAGE: &str = "
 The application `shop` is starting. It stores each order in SQLite.
@@ -31,8 +34,8 @@ pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
         "database": { "main": { "path": "main.db" } },
     });
     let definition = serde_json::from_value(definition).map_err(|error| failed(&error))?;
-    let ask = Box::new(AppRequest::Apply { definition, without: Vec::new(), expected: None });
+    let apply = Apply { definition, without: Vec::new(), expected: None };
     let mut session = Session::open(data, true).await?;
-    session.last_reply(Request::App { timeout_ms: TIMEOUT_MS, ask }).await?;
+    session.last::<DoneDoc>(Request::within(TIMEOUT, apply)).await?;
     Ok(())
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate_control::dev::{LOCK, request};
+use quorate_control::operations::node::{Isolate, Status};
 use quorate_control::owner::sign_in_link;
-use quorate_control::protocol::dev::{DevNodeDoc, DevRequest};
-use quorate_control::protocol::{Failure, Reply, Request};
+use quorate_control::protocol::dev::{DevNodeDoc, DevNodeState, DevRequest};
+use quorate_control::protocol::{Failure, Membership, Nothing};
 use quorate_control::session::Session;
 use quorate_control::{lines, socket};
 use quorate_core::hash::Hash;
@@ -114,7 +115,7 @@ pub(super) async fn stop(dir: &Path, output: &mut Output) -> Result<(), Failure>
         }
     }
     for node in &mut nodes {
-        "stopped".clone_into(&mut node.state);
+        node.state = DevNodeState::Stopped;
         node.pid = None;
     }
     show(&nodes, output)
@@ -229,7 +230,8 @@ async fn apply(nodes: &mut [DevNode], operation: DevRequest) -> Result<Vec<DevNo
 
 pub(super) fn show(nodes: &[DevNodeDoc], output: &mut Output) -> Result<(), Failure> {
     for node in nodes {
-        let DevNodeDoc { name, state, http, data, .. } = node;
+        let DevNodeDoc { name, http, data, .. } = node;
+        let state = node.state.as_str();
         let line = match output.is_json() {
             true => serde_json::to_string(node).unwrap_or_default(),
             false => format!("{name}  {state:<11}  {http}  --data {}", data.display()),
@@ -278,18 +280,16 @@ impl DevNode {
             let message = format!("{} did not start: {last} ({})", self.name, self.log().display());
             return Err(Failure::failed(message));
         }
-        let reply = self.ask(Request::Status { quick: true }).await;
-        let Ok(Some(Reply::Status(status))) = reply else { return Ok(false) };
+        let Ok(mut session) = self.session().await else { return Ok(false) };
+        let Ok(status) = session.call(Status { quick: true }).await else { return Ok(false) };
         // A node that was removed from the mesh has no links, and neither have others to it.
-        let has_removed = status.members.iter().any(|member| member.state != "active");
-        let is_removed = status.reaches_nobody || status.standing == "removed";
+        let has_removed = status.members.iter().any(|member| member.state != Membership::Active);
+        let is_removed = status.reaches_nobody || status.standing == Membership::Removed;
         Ok(is_removed || (status.joining.is_none() && (status.links >= links || has_removed)))
     }
 
-    async fn ask(&self, request: Request) -> Result<Option<Reply>, Failure> {
-        let mut session = Session::open(&self.data, true).await?;
-        session.ask(request).await?;
-        session.next().await
+    async fn session(&self) -> Result<Session, Failure> {
+        Session::open(&self.data, true).await
     }
 
     /// Notices if the process has exited.
@@ -332,7 +332,7 @@ impl DevNode {
         match (&self.child, self.paused) {
             (None, _) => return Err(self.refused("stopped", "start")),
             (_, true) => return Err(self.refused("paused", "resume")),
-            _ => self.ask(Request::Isolate { isolated }).await?,
+            _ => self.session().await?.last::<Nothing>(Isolate { isolated }).await?,
         };
         self.partitioned = isolated;
         Ok(())
@@ -340,14 +340,14 @@ impl DevNode {
 
     fn document(&self) -> DevNodeDoc {
         let state = match &self.child {
-            None => "stopped",
-            Some(_) if self.paused => "paused",
-            Some(_) if self.partitioned => "partitioned",
-            Some(_) => "running",
+            None => DevNodeState::Stopped,
+            Some(_) if self.paused => DevNodeState::Paused,
+            Some(_) if self.partitioned => DevNodeState::Partitioned,
+            Some(_) => DevNodeState::Running,
         };
         let mut doc = DevNodeDoc::default();
         self.name.clone_into(&mut doc.name);
-        state.clone_into(&mut doc.state);
+        doc.state = state;
         doc.pid = self.child.as_ref().and_then(Child::id);
         doc.listens.clone_from(&self.listen);
         doc.http = format!("http://{}", self.http);

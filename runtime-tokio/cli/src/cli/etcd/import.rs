@@ -12,7 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nix::sys::signal::Signal;
-use quorate_control::protocol::cluster::{Answer, ClusterRequest, ImportStep, KeyDoc, ReadDoc};
+use quorate_control::operations::cluster::{InitAbove, Status};
+use quorate_control::operations::registry::{
+    self, DeleteRange, GrantId, KeepAlive, MarkImport, Range, RangeDoc, RangeReply, RequireLogins,
+    Revoke, RevokeChosen,
+};
+use quorate_control::protocol::cluster::{ImportStep, KeyDoc, ReadDoc};
 use quorate_control::protocol::ranges::{KeysDoc, SelectDoc};
 use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_core::registry::kv::{CHOSEN_LEASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, RESERVED_PREFIX};
@@ -86,7 +91,7 @@ pub(in crate::cli) async fn run(
         Importer { id, source, node, leases, listed_at, batch, batch_bytes, progress, changes };
     let copied = async {
         if let Some(password_hash) = root_password_hash {
-            importer.node.ask(ClusterRequest::RequireLogins { password_hash }, TIMEOUT).await?;
+            importer.node.ask(RequireLogins { password_hash }, TIMEOUT).await?;
             note(
                 "etcd requires logins, and so does the copy. `root` keeps its password: add the \
                  other users and roles with `etcdctl` once the keys are copied",
@@ -107,7 +112,7 @@ pub(in crate::cli) async fn run(
 }
 
 async fn mark(node: &mut NodeConnection, import: u64, step: ImportStep) -> Result<(), Failure> {
-    node.ask(ClusterRequest::MarkImport { import, step }, TIMEOUT).await.map(drop)
+    node.ask(MarkImport { import, step }, TIMEOUT).await.map(drop)
 }
 
 /// Creates the cluster, or checks that the existing one can take the keys, and marks it.
@@ -117,16 +122,16 @@ async fn prepare(
     revision: i64,
     replace: bool,
 ) -> Result<Progress, Failure> {
-    if matches!(node.ask(ClusterRequest::Status, TIMEOUT).await?, Answer::Standing(it) if it.cluster.is_none())
-    {
+    if node.ask(Status, TIMEOUT).await?.cluster.is_none() {
         let revision = revision.cast_unsigned();
-        node.ask(ClusterRequest::InitAbove { revision, import: Some(id) }, TIMEOUT).await?;
+        node.ask(InitAbove { revision, import: Some(id) }, TIMEOUT).await?;
     }
-    let count = ClusterRequest::Range {
+    let count = Range {
         select: SelectDoc { limit: Some(0), ..SelectDoc::default() },
         read: ReadDoc::Linearizable,
     };
-    let Answer::Range { revision: own, count, .. } = node.ask(count, TIMEOUT).await? else {
+    let RangeReply::End(RangeDoc { revision: own, count, .. }) = node.ask(count, TIMEOUT).await?
+    else {
         return Err(Failure::failed("the node did not count its keys"));
     };
     let progress = Progress::begin(revision, own).map_err(explain)?;
@@ -138,9 +143,8 @@ async fn prepare(
     mark(node, id, ImportStep::Begin).await?;
     if replace {
         let keys = KeysDoc { prefix: Some(Blob::default()), ..KeysDoc::default() };
-        node.ask(ClusterRequest::DeleteRange { keys, previous: false, fence: None }, TIMEOUT)
-            .await?;
-        node.ask(ClusterRequest::RevokeChosen, TIMEOUT).await?;
+        node.ask(DeleteRange { keys, previous: false, fence: None }, TIMEOUT).await?;
+        node.ask(RevokeChosen, TIMEOUT).await?;
     }
     Ok(progress)
 }
@@ -320,7 +324,7 @@ impl Importer {
         }
         if std::mem::take(&mut self.batch_bytes) > 0 {
             self.node
-                .ask(ClusterRequest::Import { items, deleted, import: Some(self.id) }, TIMEOUT)
+                .ask(registry::Import { items, deleted, import: Some(self.id) }, TIMEOUT)
                 .await?;
         }
         Ok(())
@@ -331,9 +335,7 @@ impl Importer {
         if !self.leases.contains_key(&id) {
             let Some(ttl) = self.source.granted_ttl(id).await? else { return Ok(false) };
             let ttl_ms = ttl.as_millis() as u64;
-            self.node
-                .ask(ClusterRequest::GrantId { lease: lease_id(id)?, ttl_ms }, TIMEOUT)
-                .await?;
+            self.node.ask(GrantId { lease: lease_id(id)?, ttl_ms }, TIMEOUT).await?;
             self.leases.insert(id, Instant::now() + (ttl / 3).min(MAX_RENEWAL_INTERVAL));
             // Thousands of new leases take longer than the first of them lasts.
             self.renew_due(false).await?;
@@ -358,16 +360,15 @@ impl Importer {
             self.leases.iter().filter(|(_, at)| all || **at <= now).map(|(id, _)| *id).collect();
         for id in due {
             let (lease, ttl) = (lease_id(id)?, self.source.granted_ttl(id).await?);
-            let request = if ttl.is_some() {
-                ClusterRequest::KeepAlive { lease }
-            } else {
-                ClusterRequest::Revoke { lease }
+            let done = match ttl {
+                Some(_) => self.node.ask(KeepAlive { lease }, TIMEOUT).await.map(drop),
+                None => self.node.ask(Revoke { lease }, TIMEOUT).await.map(drop),
             };
-            match (self.node.ask(request, TIMEOUT).await, ttl) {
-                (Ok(_), Some(ttl)) => drop(
+            match (done, ttl) {
+                (Ok(()), Some(ttl)) => drop(
                     self.leases.insert(id, Instant::now() + (ttl / 3).min(MAX_RENEWAL_INTERVAL)),
                 ),
-                (Ok(_) | Err(Failure { code: Code::NotFound, .. }), None) => {
+                (Ok(()) | Err(Failure { code: Code::NotFound, .. }), None) => {
                     self.leases.remove(&id);
                 }
                 (Err(Failure { code: Code::NotFound, .. }), Some(_)) => {

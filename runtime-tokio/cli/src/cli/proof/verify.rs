@@ -14,8 +14,7 @@ use quorate_proof::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::cli::cluster::syntax::duration;
-use crate::cli::input::{blob, read};
+use crate::cli::input::{blob, duration, read};
 use crate::cli::output::{Output, note};
 use crate::cli::text::{line, utc};
 

@@ -4,9 +4,11 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use quorate_control::announcement::announce;
 use quorate_control::blob_stream::pieces_of;
-use quorate_control::protocol::{Blob, Failure, Reply, Request};
-use quorate_control::session::{Session, announce};
+use quorate_control::operations::keys::GetLong;
+use quorate_control::protocol::{Blob, Failure, Reply};
+use quorate_control::session::Session;
 use quorate_core::apps::program::artifact::key_prefix;
 use quorate_core::apps::values::Name;
 use quorate_platform::sys;
@@ -67,9 +69,9 @@ pub(super) async fn receive(
 async fn read(session: &mut Session, key: &str, to: &mut (dyn Write + Send)) -> bool {
     let read = async {
         let reference = Blob(key.into());
-        session.ask(Request::GetLong { reference, from: 0, to: None }).await.ok()?;
+        session.ask(GetLong { reference, from: 0, to: None }).await.ok()?;
         while let Some(reply) = session.next().await.ok()? {
-            if let Reply::Piece { piece, .. } = reply {
+            if let Reply::Piece(piece) = reply {
                 to.write_all(&piece).ok()?;
             }
         }

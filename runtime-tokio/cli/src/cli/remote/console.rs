@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use clap::Args;
+use quorate_control::operations::token::{Create, SignIn, SignInDoc};
 use quorate_control::owner::sign_in_link;
-use quorate_control::protocol::token::{TokenAnswer, TokenRequest};
-use quorate_control::protocol::{Blob, Failure, OUTDATED, Reply, Request};
+use quorate_control::protocol::{Blob, Failure, OUTDATED};
 use quorate_control::session::{Session, ended};
 use serde_json::json;
 
@@ -75,15 +75,13 @@ pub(in crate::cli) async fn create_code(
     data: &Path,
     token: Option<String>,
 ) -> Result<(String, String), Failure> {
-    let request = Request::Token { ask: TokenRequest::SignIn { token } };
-    match Session::open_soon(data, true).await?.last_reply(request).await? {
-        Some(Reply::Token(TokenAnswer::SignIn { url, code })) => Ok((url, code)),
-        _ => Err(ended()),
-    }
+    let mut session = Session::open_soon(data, true).await?;
+    let SignInDoc { url, code } = session.call(SignIn { token }).await?;
+    Ok((url, code))
 }
 
 async fn create_token(data: &Path) -> Result<String, Failure> {
-    let ask = TokenRequest::Create {
+    let create = Create {
         name: link::person(),
         prefix: Blob::default(),
         read_only: false,
@@ -92,10 +90,7 @@ async fn create_token(data: &Path) -> Result<String, Failure> {
         lifetime_ms: Some(TOKEN_LIFETIME_MS),
         rate: None,
     };
-    match Session::open(data, true).await?.last_reply(Request::Token { ask }).await? {
-        Some(Reply::Token(TokenAnswer::Created { token, .. })) => Ok(token),
-        _ => Err(ended()),
-    }
+    Ok(Session::open(data, true).await?.call(create).await?.token)
 }
 
 fn serve(link: &Link, mut stream: &TcpStream, address: &str) -> Result<(), Failure> {

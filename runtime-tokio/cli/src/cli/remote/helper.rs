@@ -12,7 +12,8 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use quorate_control::protocol::{Failure, Reply};
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::wire::Frame;
 use quorate_control::server::PERSON;
 use quorate_platform::sys;
 
@@ -118,8 +119,8 @@ fn introduce(mut stream: &UnixStream, person: &str) -> io::Result<bool> {
     // The node sends nothing after its answer, so no later reply is left in this buffer.
     for line in io::BufRead::lines(io::BufReader::new(stream)) {
         match serde_json::from_str(&line?) {
-            Ok(Reply::Starting { .. }) => {}
-            Ok(Reply::End) => return stream.set_read_timeout(None).map(|()| true),
+            Ok(Frame::Starting { .. }) => {}
+            Ok(Frame::End) => return stream.set_read_timeout(None).map(|()| true),
             _ => break,
         }
     }

@@ -9,8 +9,9 @@ use std::sync::{Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quorate_control::protocol::{Failure, Reply};
-use quorate_control::session::announce_changes;
+use quorate_control::announcement::announce_changes;
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::wire::Frame;
 use quorate_runtime_tokio::node::stores;
 
 use super::contexts::{Server, Target};
@@ -168,7 +169,7 @@ impl Link {
             relay(&mut channel, requests, &mut stream)
         });
         if let Err(failure) = relayed {
-            let line = serde_json::to_string(&Reply::Failure(failure.unanswered()));
+            let line = serde_json::to_string(&Frame::Failure(failure.unanswered()));
             // The session may have ended.
             let _ = writeln!(stream, "{}", line.expect("a reply can be encoded"));
         }

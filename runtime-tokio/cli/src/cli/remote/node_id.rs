@@ -3,15 +3,13 @@
 use std::path::Path;
 
 use quorate_control::keys::parse_node_id;
-use quorate_control::protocol::{Failure, Reply, Request};
-use quorate_control::session::{Session, ended};
+use quorate_control::operations::node::Status;
+use quorate_control::protocol::Failure;
+use quorate_control::session::Session;
 use quorate_core::machine::NodeId;
 
 /// Returns the id of the running node.
 pub(crate) async fn ask_for_id(data: &Path) -> Result<NodeId, Failure> {
     let mut session = Session::open(data, true).await?;
-    match session.last_reply(Request::Status { quick: true }).await? {
-        Some(Reply::Status(status)) => parse_node_id(&status.node),
-        _ => Err(ended()),
-    }
+    parse_node_id(&session.call(Status { quick: true }).await?.node)
 }

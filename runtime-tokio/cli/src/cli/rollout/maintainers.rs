@@ -19,8 +19,9 @@ use crate::cli::destination::{self, Readers};
 use crate::cli::input::read;
 use crate::cli::output::Output;
 use crate::cli::request::ask;
-use quorate_control::protocol::rollout::{RolloutAnswer, RolloutRequest};
-use quorate_control::protocol::{Failure, NameRequest, Reply, Request};
+use quorate_control::operations::mesh::{ListAliases, NameDoc};
+use quorate_control::operations::rollout::{self, Adopt, MaintainersDoc};
+use quorate_control::protocol::Failure;
 use quorate_control::rollout::now_s;
 use quorate_control::session::Session;
 
@@ -113,8 +114,7 @@ pub(super) async fn run(
         MaintainersCommand::Sign { file, key } => sign(data, &file, &key, output),
         MaintainersCommand::Adopt { file } => {
             let ProposalFile { succession, .. } = ProposalFile::read(&file)?;
-            let adopt = RolloutRequest::Adopt { succession: Box::new(succession) };
-            ask(data, Request::Rollout { ask: adopt }, output).await
+            ask(data, Adopt { succession }, output).await
         }
     }
 }
@@ -133,17 +133,11 @@ pub(super) async fn maintainer(data: &Path, who: &str) -> Result<PublicKey, Fail
         Err(_) => {}
     }
     let mut session = Session::open_soon(data, false).await?;
-    session.ask(Request::Names { ask: NameRequest::List }).await?;
-    let mut found = Vec::new();
-    while let Some(reply) = session.next().await? {
-        if let Reply::Name { who: key, name } = reply
-            && name == who
-            && let Ok(key) = parse_public(&key)
-        {
-            found.push(key);
-        }
-    }
+    let aliases: Vec<NameDoc> = session.all(ListAliases).await?;
     session.close().await?;
+
+    let named = aliases.iter().filter(|alias| alias.name == who);
+    let found: Vec<PublicKey> = named.filter_map(|alias| parse_public(&alias.who).ok()).collect();
     match found[..] {
         [key] => Ok(key),
         [] => {
@@ -172,14 +166,11 @@ async fn propose(
         return Err(Failure::refused(message));
     }
     let mut session = Session::open_soon(data, true).await?;
-    let reply = session.last_reply(Request::Rollout { ask: RolloutRequest::Maintainers }).await?;
-    let Some(Reply::Rollout(RolloutAnswer::Maintainers { network, current })) = reply else {
-        return Err(Failure::failed("the node did not return the current maintainers"));
-    };
+    let MaintainersDoc { network, current } = session.call(rollout::Maintainers).await?;
     let next = current.next(follow, quorum);
     let next = next.map_err(|bad| Failure::usage(bad.to_string()))?;
     let succession = Succession { next, signatures: Vec::new() };
-    let paper = ProposalFile { network, current: *current, succession };
+    let paper = ProposalFile { network, current, succession };
     paper.write(file, output)
 }
 

@@ -18,9 +18,10 @@ use super::maintainers::maintainer;
 use super::transport::{Transports, deadline};
 use crate::cli::input::{path_of, read};
 use crate::cli::output::{Output, note};
-use quorate_control::protocol::rollout::{ProposalDoc, RolloutAnswer, RolloutDoc, RolloutRequest};
-use quorate_control::protocol::{Failure, Reply, Request};
-use quorate_control::rollout::{now_s, parse_version};
+use quorate_control::operations::rollout::{Status, parse_version};
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::rollout::{ProposalDoc, RolloutDoc};
+use quorate_control::rollout::now_s;
 use quorate_control::session::Session;
 
 /// Runs `quorate rollout sign`.
@@ -159,10 +160,9 @@ fn most_voted_target(status: &RolloutDoc, of: &Version, me: &str) -> Option<(Ver
     let of = of.to_string();
     let is_wanted = |proposal: &&ProposalDoc| {
         let is_mine = proposal.signed_by.iter().any(|key| key == me);
-        let ran = proposal.outcome.as_ref().is_some_and(|outcome| outcome.outcome == "success");
         proposal.rollback_of.as_ref() == Some(&of)
             && !proposal.signed_by.is_empty()
-            && !(is_mine && ran)
+            && !(is_mine && proposal.has_succeeded())
     };
     let wanted = status.proposals.iter().filter(is_wanted);
     let most = wanted.max_by_key(|proposal| proposal.signed_by.len())?;
@@ -182,13 +182,8 @@ fn rollback_proposal(
 /// Fetches the rollout status from the running node.
 async fn fetch_status(data: &Path) -> Result<RolloutDoc, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    match session
-        .last_reply(Request::Rollout { ask: RolloutRequest::Status { version: None } })
-        .await?
-    {
-        Some(Reply::Rollout(RolloutAnswer::Standing(status))) => Ok(*status),
-        _ => Err(Failure::failed("the node did not return its rollout status")),
-    }
+    let status = session.last(Status { version: None }).await?;
+    status.ok_or_else(|| Failure::failed("the node did not return its rollout status"))
 }
 
 /// Returns the version to roll back: the higher of this node's anti-rollback version and the
@@ -214,8 +209,8 @@ fn previous_release(status: &RolloutDoc, of: &Version) -> Result<(Version, Artif
     } else {
         // `of` has not reached this node, so the current release is its predecessor.
         let runs = |proposal: &&ProposalDoc| {
-            let ran = proposal.outcome.as_ref().is_some_and(|run| run.outcome == "success");
-            ran && floor.as_ref().is_some_and(|floor| floor < of)
+            proposal.has_succeeded()
+                && floor.as_ref().is_some_and(|floor| floor < of)
                 && Some(&proposal.version) == status.floor.as_ref()
         };
         let runs = status.proposals.iter().find(runs);

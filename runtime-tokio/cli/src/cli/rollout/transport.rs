@@ -17,7 +17,8 @@ use tokio::time::timeout;
 use super::args::RelayArgs;
 use crate::cli::output::Output;
 use crate::cli::text::utc;
-use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc};
+use quorate_control::operations::keys::{List, Put};
+use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, ValueDoc};
 use quorate_control::session::Session;
 
 /// Timeout for Nostr relays to return a key's votes.
@@ -71,7 +72,7 @@ impl<'a> Transports<'a> {
         if let Some(data) = self.node {
             let key = Blob(signal_key(signal).into_bytes());
             let value = Blob(event.to_json().into_bytes());
-            ask(data, Request::Put { key, value }, drop).await?;
+            write(data, Put { key, value }).await?;
         }
         let published = publish(self.relays, event, key).await?;
         let taken = |one: &&Published| matches!(one.outcome, Outcome::Accepted(_));
@@ -130,15 +131,7 @@ async fn list(
 ) -> Result<Vec<ItemDoc>, Failure> {
     let blob = |text: &str| Blob(text.as_bytes().to_vec());
     let (prefix, from) = (blob(prefix), from.map(blob));
-    let list = Request::List { prefix, from, to: None, limit, lines: false, plain: false };
-    session.ask(list).await?;
-    let mut items = Vec::new();
-    while let Some(reply) = session.next().await? {
-        if let Reply::Item(item) = reply {
-            items.push(item);
-        }
-    }
-    Ok(items)
+    session.all(List { prefix, from, to: None, limit, lines: false, plain: false }).await
 }
 
 /// Fetches a maintainer's votes from Nostr relays, with a timeout because some relays never reply.
@@ -174,21 +167,10 @@ fn settings(relays: &[String], follow: Vec<PublicKey>, key: Option<SecretKey>) -
     Settings { relays: relays.to_vec(), follow, key, check_every, reports_for_s: 0 }
 }
 
-/// Sends a request to the node in `data`, and passes each reply to `on_reply`.
-async fn ask(
-    data: &Path,
-    request: Request,
-    mut on_reply: impl FnMut(Reply),
-) -> Result<(), Failure> {
+/// Writes to the store in `data`.
+async fn write(data: &Path, put: Put) -> Result<(), Failure> {
     let mut session = Session::open(data, false).await?;
-    let result = async {
-        session.ask(request).await?;
-        while let Some(reply) = session.next().await? {
-            on_reply(reply);
-        }
-        Ok(())
-    };
-    let result: Result<(), Failure> = result.await;
+    let result = session.call(put).await;
     let closed = session.close().await;
     result.and(closed)
 }

@@ -3,15 +3,15 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_control::protocol::app::{AppAnswer, AppRequest};
-use quorate_control::protocol::{Failure, Reply};
+use quorate_control::client::prompt::require_confirmation;
+use quorate_control::operations::deploy::LimitCopies;
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::app::DoneDoc;
 use quorate_control::session::Session;
 use quorate_core::apps::values::Name;
 
 use super::cluster::Cluster;
 use super::machine::{Machine, retry};
-use crate::cli::app_requests::wrap_request;
-use crate::cli::consent::require_confirmation;
 use crate::cli::output::note;
 use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server, Target};
 use crate::cli::remote::link;
@@ -219,13 +219,8 @@ fn infer_node(
 async fn limit_copies(target: Target, servers: u32) -> Result<(), Failure> {
     let data = link::open(target, true)?;
     let mut session = Session::open(&data, true).await?;
-    session.ask(wrap_request(AppRequest::LimitCopies { nodes: servers })).await?;
-    while let Some(reply) = session.next().await? {
-        if let Reply::App(AppAnswer::Done { name, .. }) = reply {
-            note(&format!(
-                "`{name}` continues with `copies = {servers}` until another server joins"
-            ));
-        }
+    for DoneDoc { name, .. } in session.all(LimitCopies { nodes: servers }).await? {
+        note(&format!("`{name}` continues with `copies = {servers}` until another server joins"));
     }
     session.close().await
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use quorate_control::client::prompt::require_confirmation;
 use quorate_control::protocol::Failure;
 use quorate_core::apps::values::Name;
 use quorate_core::hash::Hash;
@@ -14,7 +15,6 @@ use super::checks::{self, Peer, describe_package, missing_packages};
 use super::cluster::Cluster;
 use super::machine::{Machine, in_parallel, retry};
 use super::removal;
-use crate::cli::consent::require_confirmation;
 use crate::cli::output::note;
 use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server};
 use crate::cli::remote::ssh::Destination;

@@ -3,11 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+pub(super) use quorate_control::mirror::parse_quota as quota;
 use quorate_control::names;
 use quorate_control::protocol::Failure;
 use quorate_core::audit::MAX_RETENTION_DAYS;
 use quorate_core::content::scrub::MIN_STEP_BYTES;
-use quorate_core::mirror::accounting::NEW_STORE_BYTES;
 use quorate_core::mux::upload::MIN_BYTES_PER_S;
 use quorate_core::providers::LIFE_RANGE_MS;
 use quorate_http::Origins;
@@ -102,17 +102,6 @@ pub(super) fn recorder_limit(text: &str) -> Result<Option<u64>, Failure> {
         ))),
         bytes => Ok(bytes),
     }
-}
-
-/// Parses a mirror's quota, which must be large enough for one new store.
-pub(in crate::cli) fn quota(text: &str) -> Result<u64, Failure> {
-    let bytes = size(text)?;
-    if bytes >= NEW_STORE_BYTES {
-        return Ok(bytes);
-    }
-    Err(Failure::usage(format!(
-        "`{text}` is too small for any store: the minimum is {NEW_STORE_BYTES} bytes"
-    )))
 }
 
 pub(super) fn voter_count(text: &str) -> Result<usize, Failure> {

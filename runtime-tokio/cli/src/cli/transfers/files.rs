@@ -6,13 +6,15 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_control::protocol::app::{AppAnswer, AppRequest};
-use quorate_control::protocol::{Failure, Reply};
+use quorate_control::declaration::Request;
+use quorate_control::operations::app::{ExportVolume, ImportVolume, Restore, Status};
+use quorate_control::operations::deploy::ExportStack;
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::app::AppDoc;
 use quorate_control::session::Session;
 use quorate_core::apps::record::State;
 use quorate_core::apps::values::Name;
 
-use crate::cli::app_requests::wrap_request;
 use crate::cli::output::{Output, note};
 use crate::cli::progress::bar;
 use crate::cli::remote::link::Link;
@@ -53,44 +55,59 @@ fn copy(from: impl Read, to: &mut dyn io::Write, size: Option<u64>) -> io::Resul
 pub(in crate::cli) async fn ask_with_files(
     link: &Link,
     data: &Path,
-    mut request: AppRequest,
+    mut request: Request,
     out: &mut Output,
 ) -> Result<(), Failure> {
-    if let AppRequest::Restore { name, .. }
-    | AppRequest::ExportStack { name, .. }
-    | AppRequest::ExportVolume { name, .. } = &request
-    {
+    if let Some(name) = needs_primary(&request) {
         prefer_primary(link, data, name).await?;
     }
-    match &mut request {
-        AppRequest::ExportStack { to, .. } | AppRequest::ExportVolume { to, .. } => {
-            let local = PathBuf::from(&*to);
-            if local.symlink_metadata().is_ok() {
-                return Err(Failure::refused(format!("{to} already exists: choose another name")));
-            }
-            let mut held = link.server().start(HOLD_DIRECTORY, &[SCRATCH, link.data()])?;
-            let directory = held.line()?;
-            *to = format!("{directory}/copy");
-            ask(data, wrap_request(request), out).await?;
-            download(link, &directory, &local)
+
+    if let Some(to) = destination(&mut request) {
+        let local = PathBuf::from(&*to);
+        if local.symlink_metadata().is_ok() {
+            return Err(Failure::refused(format!("{to} already exists: choose another name")));
         }
-        AppRequest::ImportVolume { from: Some(from), .. }
-        | AppRequest::Restore { from: Some(from), .. } => {
-            // A sandboxed node has a /var/tmp of its own.
-            let mut held = link.server().start(HOLD_DIRECTORY, &[link.data(), link.data()])?;
-            *from = upload(link, from.as_ref(), &held.line()?)?;
-            ask(data, wrap_request(request), out).await
-        }
-        _ => ask(data, wrap_request(request), out).await,
+        let mut held = link.server().start(HOLD_DIRECTORY, &[SCRATCH, link.data()])?;
+        let directory = held.line()?;
+        *to = format!("{directory}/copy");
+        ask(data, request, out).await?;
+        return download(link, &directory, &local);
+    }
+
+    let Some(from) = source(&mut request) else { return ask(data, request, out).await };
+    // A sandboxed node has a /var/tmp of its own.
+    let mut held = link.server().start(HOLD_DIRECTORY, &[link.data(), link.data()])?;
+    *from = upload(link, from.as_ref(), &held.line()?)?;
+    ask(data, request, out).await
+}
+
+/// Returns the application whose latest data or restore points a request needs.
+fn needs_primary(request: &Request) -> Option<&Name> {
+    let restored = request.get::<Restore>().map(|it| &it.name);
+    let stack = request.get::<ExportStack>().map(|it| &it.name);
+    restored.or(stack).or(request.get::<ExportVolume>().map(|it| &it.name))
+}
+
+/// Returns the path that a request has the node write.
+fn destination(request: &mut Request) -> Option<&mut String> {
+    match request.get::<ExportStack>() {
+        Some(_) => Some(&mut request.get_mut::<ExportStack>()?.to),
+        None => Some(&mut request.get_mut::<ExportVolume>()?.to),
+    }
+}
+
+/// Returns the path that a request has the node read.
+fn source(request: &mut Request) -> Option<&mut String> {
+    match request.get::<Restore>() {
+        Some(_) => request.get_mut::<Restore>()?.from.as_mut(),
+        None => request.get_mut::<ImportVolume>()?.from.as_mut(),
     }
 }
 
 /// Only the node that runs an application has its latest data and its restore points.
 async fn prefer_primary(link: &Link, data: &Path, name: &Name) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    let status =
-        session.last_reply(wrap_request(AppRequest::Status { name: Some(name.clone()) })).await?;
-    if let Some(Reply::App(AppAnswer::App(app))) = status {
+    if let Some(app) = session.last::<AppDoc>(Status { name: Some(name.clone()) }).await? {
         let ready = app.instances.iter().find(|it| it.state == State::Ready);
         ready.inspect(|it| link.prefer(&it.node));
     }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use quorate_control::operations::node::describe_awaits;
 use quorate_control::owner::sign_in_link;
 use quorate_control::protocol::Failure;
 use tracing::warn;
@@ -10,7 +11,7 @@ use tracing::warn;
 use super::daemon::Daemon;
 use crate::cli::discovery::Discovery;
 use crate::cli::output::Output;
-use crate::cli::{print, service};
+use crate::cli::service;
 
 /// Tells the service manager and the user that the node is ready.
 pub(super) async fn announce(
@@ -77,7 +78,7 @@ async fn banner(
     }
     let awaits: Vec<String> = status.node.awaits.iter().map(ToString::to_string).collect();
     if !awaits.is_empty() {
-        text.push_str(&format!("reads    {}\n", print::awaits(&awaits)));
+        text.push_str(&format!("reads    {}\n", describe_awaits(&awaits)));
     }
     if joining.is_alone() {
         text.push_str("\nJoining the hosts of --join; `quorate status` shows the progress.\n");

@@ -9,18 +9,21 @@ use quorate_core::apps::placement::followed_to;
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::routing::{certificate, former_hosts};
+use quorate_core::apps::stack::Service;
 use quorate_core::apps::values::Name;
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};
-use crate::protocol::deploy::{CauseDoc, CertificateDoc, DeployDoc, DeploymentDoc, JobDoc};
+use crate::protocol::deploy::{
+    CauseDoc, CertificateDoc, DeployDoc, DeploymentDoc, JobDoc, StackServiceDoc,
+};
 
 /// A certificate is reported once less than this part of its validity is left.
 const EXPIRY_WARNING_DIVISOR: u64 = 6;
 /// The difference between two nodes' clocks that is not reported, in milliseconds.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
-pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
+pub(crate) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     let records = view.deployments();
     let name = &definition.name;
     let port = |of: fn(&IngressNode) -> Option<u16>| records.ingress.values().find_map(of);
@@ -30,7 +33,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         rollback_to: rollback_number(view, name),
         follows_to: followed_to(view, name).iter().map(ToString::to_string).collect(),
         deploy: view.deploys(name).next_back().map(|it| describe_deploy(view, it)),
-        services: super::services::describe(view, definition),
+        services: describe_services(view, definition),
         ..DeploymentDoc::default()
     };
     for (http, host) in
@@ -75,6 +78,25 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     doc
 }
 
+/// Returns each service of a stack, with its state on the node that runs it.
+fn describe_services(view: &View, definition: &Definition) -> Vec<StackServiceDoc> {
+    let Some(stack) = &definition.stack else { return Vec::new() };
+    let reports = view.live_reports(&definition.name);
+    let known = || reports.iter().flat_map(|(_, it)| &it.details).flat_map(|it| &it.services);
+    let describe = |(name, service): (&String, &Service)| {
+        let status = known().find(|it| it.service == *name);
+        StackServiceDoc {
+            name: name.clone(),
+            image: service.image.clone(),
+            state: status.map(|it| it.state),
+            restarts: status.map_or(0, |it| it.restarts),
+            is_web: stack.web.as_ref() == Some(name),
+            ports: service.ports.iter().cloned().collect(),
+        }
+    };
+    stack.services.iter().map(describe).collect()
+}
+
 fn rollback_number(view: &View, name: &Name) -> Option<u64> {
     // A rollback would only withdraw a deploy that has changed nothing yet.
     let is_fetching = view.active_deploy(name).is_some_and(|it| it.phase == Phase::Fetching);
@@ -83,7 +105,7 @@ fn rollback_number(view: &View, name: &Name) -> Option<u64> {
     same.max_by_key(|it| (it.was_ready, it.number)).map(|it| it.number)
 }
 
-pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
+pub(crate) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
     let Deploy { number, definition, .. } = deploy;
     let name = &definition.name;
     let cause =
@@ -125,7 +147,7 @@ fn main_image(definition: &Definition) -> Option<String> {
     Some(stack.services.get(stack.service(None).ok()?)?.image.clone())
 }
 
-pub(super) fn warnings(
+pub(crate) fn warnings(
     view: &View,
     names: &NodeNames,
     definition: &Definition,

@@ -10,22 +10,21 @@ use quorate_runtime_tokio::host::secret;
 use quorate_secrets::Value;
 
 use super::Apps;
-use crate::handles::{NodeHandles, Replies};
+use crate::handles::NodeHandles;
 use crate::protocol::Failure;
 
 /// Like [`Apps::seal_env`], for the commands that are not about applications.
 pub(crate) async fn seal(
     handles: &NodeHandles,
-    replies: &Replies,
     definition: &mut Definition,
 ) -> Result<(), Failure> {
-    let apps = Apps { handles, registry: Registry::new(handles.node.cluster()), replies };
+    let apps = Apps { handles, registry: Registry::new(handles.node.cluster()) };
     apps.seal_env(definition, false).await
 }
 
 impl Apps<'_> {
     /// Leaves only the names of these variables in `definition`. With `dry_run`, the values are not stored.
-    pub(super) async fn seal_env(
+    pub(crate) async fn seal_env(
         &self,
         definition: &mut Definition,
         dry_run: bool,

@@ -1,39 +1,29 @@
-//! Detects degraded applications, and provides the `quorate doctor` checks for applications and
-//! services.
+//! Detects degraded applications.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::collections::BTreeSet;
 
-use quorate_app_host::registry::Registry;
 use quorate_core::apps::definition::STANDBYS;
 use quorate_core::apps::lifecycle::desired_state::has_failed;
 use quorate_core::apps::record::{App, Report, State, View};
-use quorate_core::apps::service::State as ServiceState;
-use quorate_core::apps::service::catalog::{Filter, Found};
 use quorate_core::apps::stack::health::Status;
 use quorate_core::apps::update::Trial;
 use quorate_core::apps::values::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::node::cluster::{self, ClusterError, Read};
 
-use super::status::{NodeNames, app_status, unreadable_app_status};
-use super::{deployment, node_names, secrets, stops};
+use super::status::{NodeNames, app_status};
+use super::{deployment, stops};
 use crate::handles::NodeHandles;
-use crate::protocol::CheckDoc;
-use crate::protocol::app::{AppDoc, DatabaseDoc};
+use crate::protocol::app::{AppDoc, AppState, CopyState, DatabaseDoc, UpdateState};
 
-/// Maximum number of findings listed in one check.
-const MAX_LISTED: usize = 8;
 /// A `ttl` of fewer round trips leaves no time for renewals.
 const MIN_TTL_ROUND_TRIPS: u64 = 7;
 
 /// The members of the cluster, as this node sees them.
 #[derive(Debug, Default)]
-pub(super) struct Members {
+pub(crate) struct Members {
     /// Empty if the members are unknown.
     all: BTreeSet<NodeId>,
-    pub(super) unreachable: BTreeSet<NodeId>,
+    pub(crate) unreachable: BTreeSet<NodeId>,
     /// This node's applications, which know their leases from other zones.
     apps: Option<quorate_app_host::Apps>,
     round_trip_ms: u64,
@@ -41,7 +31,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    pub(super) async fn of(handles: &NodeHandles) -> Members {
+    pub(crate) async fn of(handles: &NodeHandles) -> Members {
         let status = handles.node.cluster().status().await;
         let members = status.map_or_default(|status| status.members);
         let unreachable = members.iter().filter(|member| !member.reachable);
@@ -57,13 +47,13 @@ impl Members {
     }
 
     /// Returns whether `node` is known not to be a member.
-    pub(super) fn lacks(&self, node: NodeId) -> bool {
+    pub(crate) fn lacks(&self, node: NodeId) -> bool {
         !self.all.is_empty() && !self.all.contains(&node)
     }
 }
 
 /// The members of the cluster that this node has no connection to.
-pub(super) async fn unreachable(handles: &NodeHandles) -> BTreeSet<NodeId> {
+pub(crate) async fn unreachable(handles: &NodeHandles) -> BTreeSet<NodeId> {
     Members::of(handles).await.unreachable
 }
 
@@ -74,7 +64,7 @@ fn instance_warnings(view: &View, names: &NodeNames, name: &Name, doc: &AppDoc) 
         let is_failure = report.state == State::Ready || report.failures > 0;
         let is_told = |why: &&str| doc.why.as_ref().is_some_and(|reason| reason.contains(*why));
         if let Some(why) = report.problem().filter(|why| is_failure && !is_told(why)) {
-            let is_past = !report.is_at_work() && doc.state == "ready";
+            let is_past = !report.is_at_work() && doc.state == AppState::Ready;
             let when = if is_past { " (in its last attempt there)" } else { "" };
             warnings.push(format!("on {}: {why}{when}", names.node(node)));
         }
@@ -84,7 +74,7 @@ fn instance_warnings(view: &View, names: &NodeNames, name: &Name, doc: &AppDoc) 
 }
 
 /// The status of an application, with everything that keeps it from being fully healthy.
-pub(super) fn assess(
+pub(crate) fn assess(
     view: &View,
     names: &NodeNames,
     members: &Members,
@@ -101,17 +91,17 @@ pub(super) fn assess(
     let is_down = |node: &NodeId| !view.is_up(*node) && is_missed(view, (name, app), *node);
     let down: Vec<NodeId> = members.unreachable.iter().copied().filter(is_down).collect();
     doc.down = down.iter().map(NodeId::to_string).collect();
-    if doc.state == "ready"
+    if doc.state == AppState::Ready
         && let Some((why, help)) = outage(view, names, (name, app), &doc)
     {
-        (doc.state, doc.why, doc.help) = ("partly".to_owned(), Some(why), Some(help));
+        (doc.state, doc.why, doc.help) = (AppState::Partly, Some(why), Some(help));
     }
-    if doc.state == "starting"
+    if doc.state == AppState::Starting
         && let Some((why, help)) = doc.databases.iter().find_map(|it| lost_replicas(view, it))
     {
-        (doc.state, doc.why, doc.help) = ("waiting".to_owned(), Some(why), Some(help));
+        (doc.state, doc.why, doc.help) = (AppState::Waiting, Some(why), Some(help));
     }
-    if doc.state == "starting" && view.is_releasing(name) {
+    if doc.state == AppState::Starting && view.is_releasing(name) {
         doc.why =
             Some("its release command is running, and no version starts before it ends".into());
         doc.help = Some(format!(
@@ -119,16 +109,16 @@ pub(super) fn assess(
         ));
     }
     let lease = members.apps.as_ref().and_then(|apps| apps.lease(name));
-    if doc.state == "starting"
+    if doc.state == AppState::Starting
         && lease.is_some_and(|left| left.is_zero())
         && !view.reports(name).any(|(_, it)| it.is_at_work())
     {
         let why = "its partition policy keeps it stopped until other zones renew its lease";
-        (doc.state, doc.why) = ("waiting".to_owned(), Some(why.to_owned()));
+        (doc.state, doc.why) = (AppState::Waiting, Some(why.to_owned()));
     }
     let mut warnings = instance_warnings(view, names, name, &doc);
     let (state, warning) = trial(view, name).unzip();
-    doc.update = state.map(str::to_owned);
+    doc.update = state;
     warnings.extend(warning.or_else(|| update(view, (name, app))));
     if let Some(ring) = doc.ring.as_ref().filter(|ring| ring.unowned > 0) {
         warnings.push(format!("{} of {} partitions have no owner", ring.unowned, ring.partitions));
@@ -171,9 +161,11 @@ fn replica_warnings(names: &NodeNames, doc: &AppDoc) -> Vec<String> {
     let mut warnings = Vec::new();
     for DatabaseDoc { name: database, copies, .. } in &doc.databases {
         // Before the first start there is nothing to be in sync with.
-        let has_begun = copies.iter().any(|copy| copy.state != "behind") || doc.state != "starting";
-        for copy in
-            copies.iter().filter(|copy| copy.state == "behind" && has_begun || !copy.why.is_empty())
+        let has_begun = copies.iter().any(|copy| copy.state != CopyState::Behind)
+            || doc.state != AppState::Starting;
+        for copy in copies
+            .iter()
+            .filter(|copy| copy.state == CopyState::Behind && has_begun || !copy.why.is_empty())
         {
             let node = copy.node.parse::<Id>().map_or(copy.node.clone(), |id| names.node(id.0));
             let why = if copy.why.is_empty() { "the replica is not in sync" } else { &copy.why };
@@ -186,13 +178,13 @@ fn replica_warnings(names: &NodeNames, doc: &AppDoc) -> Vec<String> {
 /// Corrects the replicas of removed nodes, which the registry lists until a primary replaces them.
 fn settle_removed(DatabaseDoc { wanted, copies, .. }: &mut DatabaseDoc, members: &Members) {
     let is_removed = |node: &str| node.parse::<Id>().is_ok_and(|id| members.lacks(id.0));
-    let in_sync = copies.iter().filter(|it| it.state != "behind" && !is_removed(&it.node));
+    let in_sync = copies.iter().filter(|it| it.state != CopyState::Behind && !is_removed(&it.node));
     // The entry may stay until the next commit, which does not need that node.
     if in_sync.count() as u64 >= *wanted {
         copies.retain(|copy| !is_removed(&copy.node));
     }
     for copy in copies.iter_mut().filter(|copy| is_removed(&copy.node)) {
-        "behind".clone_into(&mut copy.state);
+        copy.state = CopyState::Behind;
         "the node was removed from the cluster".clone_into(&mut copy.why);
     }
 }
@@ -272,7 +264,8 @@ fn outage(
 ) -> Option<(String, String)> {
     for DatabaseDoc { name: database, wanted, copies, .. } in &doc.databases {
         let is_up = |node: &str| node.parse::<Id>().is_ok_and(|id| view.is_up(id.0));
-        let in_sync = copies.iter().filter(|copy| copy.state != "behind" && is_up(&copy.node));
+        let in_sync =
+            copies.iter().filter(|copy| copy.state != CopyState::Behind && is_up(&copy.node));
         let in_sync = in_sync.count() as u64;
         if in_sync < *wanted {
             let why = format!(
@@ -352,7 +345,7 @@ fn outdated(view: &View, (name, app): (&Name, &App)) -> usize {
 }
 
 /// Returns the state and a description of an update that is on trial, or has failed it.
-fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
+fn trial(view: &View, name: &Name) -> Option<(UpdateState, String)> {
     if let Some(trial) = Trial::of(view, name) {
         let (stable, required, observe) =
             (trial.stable().len(), trial.required(), trial.policy.observe);
@@ -360,7 +353,7 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
             "the update is on trial: {stable} of {required} new instances are stable, and must stay \
              so for {observe}; `quorate app rollback {name}` aborts it"
         );
-        return Some(("trial", text));
+        return Some((UpdateState::Trial, text));
     }
     let why = Some(&view.update(name)?.failure).filter(|why| !why.is_empty())?;
     let has_data = !view.app(name)?.definition.database.is_empty();
@@ -383,7 +376,7 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
         "the last update was rolled back: {why}.{data} To clear this warning, deploy or apply a corrected \
          definition or the current one"
     );
-    Some(("rolled_back", text))
+    Some((UpdateState::RolledBack, text))
 }
 
 /// Describes the progress of the rolling update, if one is in progress.
@@ -404,234 +397,4 @@ fn update(view: &View, (name, app): (&Name, &App)) -> Option<String> {
         )
     };
     (old > 0).then(|| format!("{old} of its instances run an earlier version; {next}"))
-}
-
-/// Runs the `apps` and `services` checks against this node's local replica of the registry. A check
-/// is omitted if there is nothing to check.
-pub(crate) async fn examine(handles: &NodeHandles) -> Vec<CheckDoc> {
-    applications(handles).await.into_iter().chain(services(handles).await).collect()
-}
-
-async fn applications(handles: &NodeHandles) -> Option<CheckDoc> {
-    let cluster = handles.node.cluster();
-    let has_leader = cluster.status().await.is_ok_and(|status| status.has_leader());
-    // The check `registry` says why etcd cannot be used.
-    if !has_leader && cluster.is_external() {
-        return None;
-    }
-    let view = match Registry::new(cluster).heard().await {
-        Ok(view) => view,
-        // A witness has no registry to read, and runs no applications.
-        Err(ClusterError::Refused(cluster::Error::WrongSeat(_))) => return None,
-        Err(error) => {
-            return Some(CheckDoc::warn("apps", format!("the registry cannot be read: {error}")));
-        }
-    };
-    let (names, members) =
-        (node_names(handles).await.unwrap_or_default(), Members::of(handles).await);
-    let readable = view.apps().map(|app| assess(&view, &names, &members, app));
-    let newer = view.unread().filter(|name| view.app(name).is_none()).map(unreadable_app_status);
-    let mut all: Vec<AppDoc> = readable.chain(newer).collect();
-    for app in &mut all {
-        super::restoring::annotate(&handles.node.cluster(), &view, app).await;
-    }
-    let exposed = exposed_directories(&handles.data, &view);
-    for (doc, (name, app)) in all.iter_mut().zip(view.apps()) {
-        doc.warnings.extend(exposed.get(name).map(|other| {
-            format!(
-                "`{other}` can enter its directory, because their users share a primary group and this \
-                 file system has no ACLs: enable them, or give each user its own group"
-            )
-        }));
-        if app.zone.as_ref().is_some_and(|zone| !zone.owns() && !zone.is_witness())
-            && let Ok(Some(why)) = secrets::missing(handles, &app.definition, Read::Local).await
-        {
-            doc.warnings.push(format!("it could not start in this zone, because {why}"));
-        }
-    }
-    (!all.is_empty()).then(|| verdict(&all, has_leader))
-}
-
-/// Returns the applications whose directory admits another one's user, each with that other.
-fn exposed_directories<'a>(data: &Path, view: &'a View) -> BTreeMap<&'a Name, &'a Name> {
-    let mut groups = BTreeMap::<u32, Vec<(&Name, &String)>>::new();
-    for (name, app) in view.apps() {
-        // With an ACL, the directory stays in root's group.
-        let found =
-            quorate_platform::fs::metadata(data.join(quorate_app_host::DIR).join(name.as_str()));
-        let gid = found.ok().filter(|it| it.uid() == 0 && it.gid() != 0).map(|it| it.gid());
-        if let Some((gid, user)) = gid.zip(app.definition.user.as_ref()) {
-            groups.entry(gid).or_default().push((name, user));
-        }
-    }
-    let mut exposed = BTreeMap::new();
-    for apps in groups.values() {
-        for (name, user) in apps {
-            exposed.extend(apps.iter().find(|it| it.1 != *user).map(|other| (*name, other.0)));
-        }
-    }
-    exposed
-}
-
-fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {
-    if !has_leader {
-        let finding = "the cluster has no leader, so application status is unknown and singletons stop: quorate cluster status";
-        return CheckDoc::warn("apps", finding);
-    }
-    let state =
-        |app: &AppDoc| format!("{}: {}", app.name, app.why.as_deref().unwrap_or(&app.state));
-    let failures: Vec<String> = all.iter().filter(|app| app.needs_attention()).map(state).collect();
-    let mut warnings = Vec::new();
-    for app in all.iter().filter(|app| !app.needs_attention()) {
-        let is_settled = ["ready", "stopped", "elsewhere"].contains(&app.state.as_str());
-        warnings.extend((!is_settled).then(|| state(app)));
-        warnings.extend(app.warnings.iter().map(|warning| format!("{}: {warning}", app.name)));
-    }
-    match (&failures[..], &warnings[..]) {
-        ([], []) => {
-            CheckDoc::pass("apps", format!("{0} of {0} applications are healthy", all.len()))
-        }
-        ([], _) => CheckDoc::warn("apps", summary(&warnings, "quorate app status")),
-        _ => CheckDoc::fail("apps", summary(&[failures, warnings].concat(), "quorate app status")),
-    }
-}
-
-/// Runs the `services` check. A failing service is not the node's fault, so the result is at most a
-/// warning.
-async fn services(handles: &NodeHandles) -> Option<CheckDoc> {
-    let has_leader = handles.node.cluster().status().await.is_ok_and(|status| status.has_leader());
-    let names = node_names(handles).await.unwrap_or_default();
-    let catalog = handles.services.as_ref()?.known();
-    let (catalog, everything) = (catalog.borrow(), Filter::default());
-    let all: Vec<Found<'_>> = catalog.as_ref()?.find(&everything).collect();
-    let describe = |Found { service, instance, .. }: &Found<'_>| {
-        let (node, state) = (names.node(instance.node.0), instance.state.as_str());
-        format!("{service} on {node} is {state}: {}", instance.why)
-    };
-    let failing = all.iter().filter(|found| found.instance.state != ServiceState::Passing);
-    let first = failing.clone().next().map(|found| found.service);
-    let failing: Vec<String> = failing.map(describe).collect();
-    match (all.len(), first) {
-        (0, _) => None,
-        _ if !has_leader => {
-            let finding = "the cluster has no leader, so the catalogue may list dead instances";
-            Some(CheckDoc::warn("services", finding))
-        }
-        (count, None) => {
-            Some(CheckDoc::pass("services", format!("{count} of {count} instances are passing")))
-        }
-        (_, Some(service)) => {
-            let details = format!("quorate service find {service} --all");
-            Some(CheckDoc::warn("services", summary(&failing, &details)))
-        }
-    }
-}
-
-fn summary(findings: &[String], command: &str) -> String {
-    let named = findings[..findings.len().min(MAX_LISTED)].join("; ");
-    match findings.len().saturating_sub(MAX_LISTED) {
-        0 => format!("{named}; for details: {command}"),
-        more => format!("{named}; and {more} more: {command}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::apps::definition::{Database, Definition};
-    use quorate_core::apps::record::{Key, PROBATION, Synced, Table, encode};
-    use quorate_core::apps::values::Span;
-    use quorate_core::apps::zone::{Claim, SwitchoverRequest, Zone, ZoneId};
-
-    use super::*;
-
-    fn node(n: u8) -> NodeId {
-        NodeId([n; 32])
-    }
-
-    /// Runs the `apps` check on an application at build 2 with instances on nodes 1, 2 and so on.
-    /// Node 9 is down if `has_dead_node` is set.
-    fn doctor(
-        change: impl FnOnce(&mut Definition),
-        instances: &[(State, u64, u32, &str)],
-        has_dead_node: bool,
-    ) -> CheckDoc {
-        let name: Name = "shop".parse().unwrap();
-        let mut definition = Definition::new(name.clone(), vec!["/bin/shop".to_owned()]);
-        change(&mut definition);
-        let app = App { definition, build: 2, stopped: false, moved: None, zone: None };
-        let mut view = View::default();
-        let mut put = |key: Key, value: Vec<u8>| view.take(key.text().as_bytes(), Some(&value));
-        put(Key::App(name.clone()), encode(&app));
-        let mut table = Table::default();
-        for (n, (state, build, failures, why)) in (1..).zip(instances.iter().copied()) {
-            let (token, priority, why) = (None, None, why.to_owned());
-            let report =
-                Report { state, build, token, priority, failures, since_ms: 0, why, details: None };
-            put(Key::Up(node(n)), b"{}".to_vec());
-            put(Key::Report(name.clone(), node(n)), encode(&report));
-            table.nodes.push(Id(node(n)));
-        }
-        put(Key::Table(name.clone()), encode(&table));
-        let (primary, members) = (Id(node(1)), [Id(node(1)), Id(node(9))]);
-        let synced = Synced::new(1, primary, members.into());
-        put(Key::Database(name.clone(), name.clone()), encode(&synced));
-        let unreachable = has_dead_node.then_some(node(9)).into_iter().collect();
-        let members = Members { unreachable, ..Members::default() };
-        verdict(&[assess(&view, &NodeNames::default(), &members, (&name, &app))], true)
-    }
-
-    #[track_caller]
-    fn assert_is(check: &CheckDoc, level: &str, text: &str) {
-        let is = match (check.ok, check.warning) {
-            (false, _) => "fail",
-            (true, true) => "warn",
-            (true, false) => "pass",
-        };
-        assert!(is == level && check.finding.contains(text), "{check:?}");
-    }
-
-    #[test]
-    fn an_unfinished_handover_needs_attention_and_has_a_remedy() {
-        let name: Name = "shop".parse().unwrap();
-        let mut zone = Zone::new(ZoneId([1; 16]), String::new());
-        let claim = Claim { epoch: 2, zone: ZoneId([2; 16]) };
-        zone.gives = Some(SwitchoverRequest { claim, turn: 1 });
-        let definition = Definition::new(name.clone(), vec!["/bin/shop".to_owned()]);
-        let app = App { definition, build: 1, stopped: false, moved: None, zone: Some(zone) };
-        let doc =
-            assess(&View::default(), &NodeNames::default(), &Members::default(), (&name, &app));
-        assert!(doc.needs_attention(), "{doc:?}");
-        assert!(doc.help.is_some_and(|help| help.contains("zone promote shop")));
-    }
-
-    #[test]
-    fn only_a_healthy_application_passes() {
-        use State::{Failed, Ready, Starting};
-        let one = |instances: &[_]| doctor(|_| {}, instances, false);
-        let ready = (Ready, 2, 0, "");
-        assert_is(&one(&[ready]), "pass", "1 of 1");
-        assert_is(&one(&[(Ready, 2, 0, PROBATION)]), "pass", "1 of 1");
-        assert_is(&one(&[(Ready, 2, 0, "status 503")]), "warn", "status 503");
-        assert_is(&one(&[ready, (Failed, 2, 5, "exit code 7")]), "warn", "exit code 7");
-        assert_is(&one(&[(Starting, 2, 0, "not ready yet: status 404")]), "warn", "status 404");
-        assert_is(&one(&[(Starting, 2, 1, "took longer")]), "fail", "took longer");
-        assert_is(&doctor(|_| {}, &[ready], true), "warn", "is unreachable");
-        let standby = (State::StandingBy, 2, 0, "");
-        assert_is(&doctor(|_| {}, &[ready, standby, standby], true), "pass", "1 of 1");
-        assert!(verdict(&[], false).warning);
-
-        let pool = |it: &mut Definition| it.mode = Mode::Pool;
-        let paused = doctor(pool, &[(Ready, 1, 0, ""), (Failed, 2, 5, "exit code 7")], false);
-        assert_is(&paused, "fail", "the update is paused");
-        let database = |it: &mut Definition| {
-            let main = Database { path: "main.db".to_owned(), copies: 2, keep: Span(0) };
-            it.database.insert(it.name.clone(), main);
-        };
-        assert_is(
-            &doctor(database, &[ready], true),
-            "fail",
-            "commits to database shop are blocked",
-        );
-        assert_is(&doctor(database, &[(Starting, 2, 0, "")], true), "fail", "only 1 are up");
-    }
 }

@@ -1,18 +1,15 @@
-//! The timeline in an application's status, and the status of all applications for monitoring.
+//! The status of all applications for monitoring.
 
 use std::collections::BTreeMap;
 
 use quorate_app_host::logs::Logs;
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::placement::timeline::Totals;
-use quorate_core::apps::values::Name;
-use tokio::sync::mpsc;
 
 use super::status::unreadable_app_status;
-use super::{Apps, health, node_names, nodes, restoring};
-use crate::handles::{NodeHandles, Replies, send};
-use crate::protocol::app::{AppAnswer, AppDoc, DatabaseDoc, NodeDoc};
-use crate::protocol::{Failure, Reply};
+use super::{health, node_names, nodes, restoring};
+use crate::handles::NodeHandles;
+use crate::protocol::app::{AppDoc, CopyState, DatabaseDoc, NodeDoc};
 
 /// The applications and their nodes according to this node's replica of the registry.
 #[derive(Debug, Default)]
@@ -61,29 +58,7 @@ impl Overview {
     #[must_use]
     pub fn in_sync(&self, database: &DatabaseDoc) -> u64 {
         let is_up = |id: &str| self.nodes.iter().any(|node| node.node == id && node.up);
-        database.copies.iter().filter(|it| it.state != "behind" && is_up(&it.node)).count() as u64
-    }
-}
-
-impl Apps<'_> {
-    /// Sends the status of one application or of all, each with its timeline.
-    pub(super) async fn status_with_moves(&self, name: Option<&Name>) -> Result<(), Failure> {
-        let (replies, mut statuses): (Replies, _) = mpsc::channel(1);
-        let (handles, registry) = (self.handles, self.registry.clone());
-        let assess =
-            async move { Apps { handles, registry, replies: &replies }.status(name).await };
-        let forward = async move {
-            while let Some(mut reply) = statuses.recv().await {
-                if let (Reply::App(AppAnswer::App(doc)), Some(logs)) = (&mut reply, &handles.logs)
-                    && let Ok(name) = doc.name.parse()
-                {
-                    doc.moves = logs.moves().of(&name);
-                }
-                send(self.replies, reply).await?;
-            }
-            Ok(())
-        };
-        let (assessed, forwarded) = tokio::join!(assess, forward);
-        assessed.and(forwarded)
+        database.copies.iter().filter(|it| it.state != CopyState::Behind && is_up(&it.node)).count()
+            as u64
     }
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use quorate_app_host::Source;
-use quorate_app_host::registry::Registry;
 use quorate_core::apps::data::replicas::Replicas;
 use quorate_core::apps::record::View;
 use quorate_core::apps::values::Name;
@@ -17,16 +16,17 @@ use quorate_core::procedures::{Error, Refusal};
 use quorate_runtime_tokio::net::streams::Stream;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::Apps;
+use super::restore::Answer;
 use crate::boxed::boxed;
+use crate::declaration::Context;
 use crate::handles::NodeHandles;
 use crate::lines;
-use crate::protocol::app::AppAnswer;
-use crate::protocol::{Failure, Reply};
+use crate::protocol::Failure;
+use crate::protocol::app::DoneDoc;
 
 const ROOM: &str = "restore";
 /// Maximum number of other nodes' restores in progress. Further ones wait.
@@ -38,20 +38,20 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the server takes the request. Until the client has sent it, nothing can have changed.
 type Greeting = Result<(), String>;
-type Outcome = Result<AppAnswer, Failure>;
+type Outcome = Result<Answer, Failure>;
 
 /// A restore to a time. A file is never forwarded, because its path names a file of one machine.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct TimedRestore {
-    pub(super) name: Name,
-    pub(super) database: Option<Name>,
-    pub(super) at_ms: u64,
-    pub(super) yes: bool,
+pub(crate) struct TimedRestore {
+    pub(crate) name: Name,
+    pub(crate) database: Option<Name>,
+    pub(crate) at_ms: u64,
+    pub(crate) yes: bool,
 }
 
 impl TimedRestore {
     /// Returns the node to which the restore goes, after its plan has failed on `me` with `error`.
-    pub(super) fn site(&self, view: &View, me: NodeId, error: &Error<Failure>) -> Option<NodeId> {
+    pub(crate) fn site(&self, view: &View, me: NodeId, error: &Error<Failure>) -> Option<NodeId> {
         let app = view.app(&self.name)?;
         let database = self.database.as_ref().or(app.definition.copy_order().next())?;
         let replicas = Replicas::of(view, &self.name, database);
@@ -72,7 +72,7 @@ impl TimedRestore {
     }
 
     /// Has `node`, which is called `node_name`, perform the restore.
-    pub(super) async fn forward(
+    pub(crate) async fn forward(
         &self,
         handles: &NodeHandles,
         node: NodeId,
@@ -99,8 +99,8 @@ impl TimedRestore {
         // The other node's texts say "this node".
         let located = |text: String| format!("on {node_name}: {text}");
         match outcome {
-            Ok(AppAnswer::Done { name, done, note }) => {
-                Ok(AppAnswer::Done { name, done, note: note.map(located) })
+            Ok(Answer::Done(done)) => {
+                Ok(Answer::Done(DoneDoc { note: done.note.map(located), ..done }))
             }
             Ok(preview) => Ok(preview),
             Err(failure) => Err(Failure { message: located(failure.message), ..failure }),
@@ -114,15 +114,9 @@ impl TimedRestore {
     }
 
     async fn perform(self, handles: &NodeHandles) -> Outcome {
-        let (replies, mut answers) = mpsc::channel(1);
-        let registry = Registry::new(handles.node.cluster().with_timeout(REGISTRY_TIMEOUT));
-        let apps = Apps { handles, registry, replies: &replies };
+        let apps = Apps::new(Context { handles, timeout: REGISTRY_TIMEOUT });
         let source = Source::Time(self.at_ms);
-        apps.restore_here(&self.name, self.database.as_ref(), source, self.yes).await?;
-        match answers.try_recv() {
-            Ok(Reply::App(answer)) => Ok(answer),
-            _ => unreachable!("a restore that succeeds sends one answer"),
-        }
+        apps.restore_here(&self.name, self.database.as_ref(), source, self.yes).await
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_core::apps::values::{Id, Name};
 use quorate_core::machine::NodeId;
 use quorate_stack::volume_names;
 
-use crate::protocol::app::{CopyDoc, DatabaseDoc};
+use crate::protocol::app::{CopyDoc, CopyState, DatabaseDoc};
 
 /// Returns the status of each replica of a database.
 pub(super) fn database(
@@ -30,12 +30,11 @@ pub(super) fn database(
     let copy = |node: NodeId| CopyDoc {
         node: node.to_string(),
         state: match () {
-            () if reports.get(&node).is_some_and(|it| it.lost || it.failed) => "behind",
-            () if replicas.primary() == Some(node) => "writes",
-            () if replicas.is_in_sync(node) => "in_sync",
-            () => "behind",
-        }
-        .to_owned(),
+            () if reports.get(&node).is_some_and(|it| it.lost || it.failed) => CopyState::Behind,
+            () if replicas.primary() == Some(node) => CopyState::Writes,
+            () if replicas.is_in_sync(node) => CopyState::InSync,
+            () => CopyState::Behind,
+        },
         lacks: lag.and_then(|lag| lag.get(&Id(node)).copied()),
         why: match reports.get(&node) {
             Some(report) => report.why.clone(),

@@ -1,4 +1,4 @@
-//! `quorate app restore`: describes a [restore](quorate_core::procedures::restore), and runs it.
+//! Describes a [restore](quorate_core::procedures::restore), and runs it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use quorate_core::machine::NodeId;
 use quorate_core::procedures::Error;
 use quorate_core::procedures::restore::{self, History, Plan};
 use quorate_runtime_tokio::task;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::remote_restore::TimedRestore;
 use super::status::NodeNames;
 use super::swapping::LocalReplicas;
 use super::{Apps, node_names};
 use crate::date::{now_ms, utc};
-use crate::protocol::app::{AppAnswer, RestoreDoc};
+use crate::protocol::app::{DoneDoc, Outcome, RestoreDoc};
 use crate::protocol::{Code, Failure};
 use crate::refusals::{procedure_failure, refusal};
 
@@ -27,7 +27,7 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Parses the restore source of a request: either a time or an absolute file path.
-pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source, Failure> {
+pub(crate) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source, Failure> {
     match (at_ms, from) {
         (Some(at_ms), None) => Ok(Source::Time(at_ms)),
         (None, Some(from)) if from.starts_with('/') => Ok(Source::File(PathBuf::from(from))),
@@ -40,6 +40,15 @@ pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source,
             Err(Failure::usage(message))
         }
     }
+}
+
+/// The result of a restore, in the form in which another node receives it.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "answer", rename_all = "snake_case")]
+pub(crate) enum Answer {
+    /// What it would do.
+    Restores(RestoreDoc),
+    Done(DoneDoc),
 }
 
 struct LocalHistory<'a> {
@@ -80,39 +89,13 @@ impl History for LocalHistory<'_> {
 }
 
 impl Apps<'_> {
-    /// Restores on this node, or forwards a restore to a time that only another node can perform.
-    pub(super) async fn restore(
+    pub(crate) async fn restore_here(
         &self,
         name: &Name,
         database: Option<&Name>,
         source: Source,
         yes: bool,
-    ) -> Result<(), Failure> {
-        let me = self.handles.node.id();
-        let names = node_names(self.handles).await?;
-        let error = match self.plan_restore(name, database, &source, &names).await {
-            Ok(plan) => return self.perform_restore(plan, source, yes, &names).await,
-            Err(error) => error,
-        };
-        if let (Source::Time(at_ms), Error::Refused(_) | Error::Host(_)) = (source, &error) {
-            let timed =
-                TimedRestore { name: name.clone(), database: database.cloned(), at_ms, yes };
-            if let Some(node) = timed.site(&self.view().await?, me, &error) {
-                return self
-                    .send(timed.forward(self.handles, node, &names.node(node)).await?)
-                    .await;
-            }
-        }
-        Err(procedure_failure(me, name, error, &names))
-    }
-
-    pub(super) async fn restore_here(
-        &self,
-        name: &Name,
-        database: Option<&Name>,
-        source: Source,
-        yes: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<Answer, Failure> {
         let names = node_names(self.handles).await?;
         let plan = self.plan_restore(name, database, &source, &names).await;
         let plan =
@@ -120,7 +103,7 @@ impl Apps<'_> {
         self.perform_restore(plan, source, yes, &names).await
     }
 
-    async fn plan_restore(
+    pub(crate) async fn plan_restore(
         &self,
         name: &Name,
         database: Option<&Name>,
@@ -133,17 +116,17 @@ impl Apps<'_> {
     }
 
     /// Performs a plan, or only describes it unless `yes`.
-    async fn perform_restore(
+    pub(crate) async fn perform_restore(
         &self,
         plan: Plan,
         source: Source,
         yes: bool,
         names: &NodeNames,
-    ) -> Result<(), Failure> {
+    ) -> Result<Answer, Failure> {
         let name = &plan.app.definition.name;
         let failed = |error| procedure_failure(self.handles.node.id(), name, error, names);
         if !yes {
-            return self.send(AppAnswer::Restores(document(&plan, &source))).await;
+            return Ok(Answer::Restores(document(&plan, &source)));
         }
         let databases = plan.targets.iter().map(|it| self.replica(&plan.app, &it.database));
         let databases = databases.collect::<Result<_, _>>()?;
@@ -167,10 +150,11 @@ impl Apps<'_> {
         if plan.token.is_none() {
             notes.extend(self.await_start(&plan.app).await);
         }
-        self.done(name, "restored", Some(notes.join("; ")).filter(|it| !it.is_empty())).await
+        let note = Some(notes.join("; ")).filter(|it| !it.is_empty());
+        Ok(Answer::Done(DoneDoc::new(name, Outcome::Restored, note)))
     }
 
-    pub(super) fn replica(&self, app: &App, database: &Name) -> Result<Database, Failure> {
+    pub(crate) fn replica(&self, app: &App, database: &Name) -> Result<Database, Failure> {
         let found =
             self.handles.apps.as_ref().and_then(|it| it.database(&app.definition, database));
         found.ok_or_else(|| {
@@ -179,7 +163,7 @@ impl Apps<'_> {
     }
 
     /// Lets an application start from the data that only this node has. Returns a note for the operator.
-    pub(super) async fn start_from_here(&self, app: &App) -> Result<Option<String>, Failure> {
+    pub(crate) async fn start_from_here(&self, app: &App) -> Result<Option<String>, Failure> {
         let name = &app.definition.name;
         let placed = restore::start_from_here(&self.registry, name).await;
         placed.map_err(|error| self.procedure_failed(name, error))?;
@@ -201,7 +185,7 @@ impl Apps<'_> {
     }
 
     /// See [`restore::check_sole_replica`].
-    pub(super) async fn check_sole_replica(
+    pub(crate) async fn check_sole_replica(
         &self,
         view: &View,
         name: &Name,
@@ -213,7 +197,7 @@ impl Apps<'_> {
     }
 }
 
-pub(super) fn lock_timeout(view: &View, app: &App) -> Duration {
+pub(crate) fn lock_timeout(view: &View, app: &App) -> Duration {
     Duration::from_millis(restore::lock_timeout_ms(view, app))
 }
 
@@ -257,7 +241,7 @@ fn describe_result(plan: &Plan) -> Vec<String> {
 }
 
 /// Checks a source, and returns the time of the restore point that it selects, unless it is a file.
-pub(super) async fn restore_point(
+pub(crate) async fn restore_point(
     name: &Name,
     copy: &Database,
     source: &Source,

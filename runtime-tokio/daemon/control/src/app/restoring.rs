@@ -13,7 +13,7 @@ pub(crate) fn marked_by(key: &[u8]) -> Option<&str> {
 
 /// Adds warnings about the steps that remain after a restore. If a start could serve wrong data, the
 /// advice to start the application is removed.
-pub(super) async fn annotate(cluster: &Cluster, view: &View, app: &mut AppDoc) {
+pub(crate) async fn annotate(cluster: &Cluster, view: &View, app: &mut AppDoc) {
     super::holds::annotate(cluster, app).await;
     super::secrets::annotate(cluster, view, app).await;
     if let Ok((_, Some(_))) = cluster.get(format!("{RESTORING}{}", app.name), Read::Local).await {

@@ -1,57 +1,15 @@
-//! Rings: partition ownership.
+//! The status of a ring's partitions.
 
 use quorate_core::apps::record::View;
+use quorate_core::apps::ring::Partition;
 use quorate_core::apps::ring::registry::Members;
-use quorate_core::apps::ring::{Partition, partition};
 use quorate_core::apps::values::{Mode, Name};
 use quorate_core::machine::NodeId;
 
-use super::{Apps, missing};
-use crate::protocol::app::{AppAnswer, OwnerDoc, RingDoc, ShareDoc};
-use crate::protocol::{Blob, Failure};
+use crate::protocol::app::{RingDoc, ShareDoc};
 
 /// Maximum number of unowned or moving partitions listed in a ring's status.
 const MAX_LISTED: usize = 8;
-
-impl Apps<'_> {
-    /// Replies with the owner of the partition that contains `key`.
-    pub(super) async fn owner(&self, name: &Name, key: &Blob) -> Result<(), Failure> {
-        let failed = |error| self.failed(name.as_str(), &error);
-        let (app, ..) = self.registry.app(name).await.map_err(failed)?;
-        let app = app.ok_or_else(|| missing(name))?;
-        if app.definition.mode != Mode::Ring {
-            let message = format!(
-                "`{name}` is a {}, not a ring, so its keys have no owners; `quorate app status \
-                 {name}` shows where it runs",
-                app.definition.mode
-            );
-            return Err(Failure::refused(message));
-        }
-        let partition = partition(&key.0, app.definition.partitions());
-        let (owner, seat) = self.registry.owner(name, partition).await.map_err(failed)?;
-        let Some((owner, token)) = owner else {
-            let message = format!(
-                "partition {partition} of `{name}` currently has no owner: retry, or see `quorate \
-                 app status {name}` for the cause"
-            );
-            return Err(Failure::unreachable(message));
-        };
-        let address = Some(seat.address).filter(|address| !address.is_empty());
-        let (partition, node) = (u64::from(partition), owner.node.to_string());
-        self.send(AppAnswer::Owner(OwnerDoc { partition, node, address, token })).await
-    }
-}
-
-/// Checks that an application can be moved to a single node. A ring cannot.
-pub(super) fn check_movable(view: &View, name: &Name) -> Result<(), Failure> {
-    if view.app(name).is_none_or(|app| app.definition.mode != Mode::Ring) {
-        return Ok(());
-    }
-    let message = format!(
-        "`{name}` is a ring and runs on several nodes: use `quorate node drain` to move partitions off a node"
-    );
-    Err(Failure::refused(message))
-}
 
 /// Returns the partition status of a ring, or `None` if the application is not a ring.
 pub(super) fn ring_status(view: &View, name: &Name) -> Option<RingDoc> {

@@ -15,11 +15,11 @@ use quorate_core::machine::NodeId;
 use quorate_core::procedures::Naming;
 
 use super::{replicas, ring};
-use crate::protocol::app::{AppDoc, InstanceDoc, LossDoc};
+use crate::protocol::app::{AppDoc, AppMode, AppState, InstanceDoc, LossDoc};
 
 /// Display names of nodes, by node id, for use in messages.
 #[derive(Debug, Default)]
-pub(super) struct NodeNames(pub(super) BTreeMap<String, String>);
+pub(crate) struct NodeNames(pub(crate) BTreeMap<String, String>);
 
 impl Naming for NodeNames {
     fn node(&self, node: NodeId) -> String {
@@ -33,7 +33,7 @@ impl Naming for NodeNames {
 
 impl NodeNames {
     /// Returns the node's alias, or its short id if it has no alias.
-    pub(super) fn node(&self, node: NodeId) -> String {
+    pub(crate) fn node(&self, node: NodeId) -> String {
         self.0.get(&node.to_string()).cloned().unwrap_or_else(|| node.short().to_string())
     }
 
@@ -42,8 +42,17 @@ impl NodeNames {
     }
 }
 
+/// Explains the state of an application that no deploy has given a working version yet.
+fn explain_first_version(view: &View, name: &Name) -> Explanation {
+    if view.active_deploy(name).is_some() {
+        return (AppState::Starting, Some("its first version is being deployed".to_owned()), None);
+    }
+    let why = "it is stopped, because no deploy has brought a working version".to_owned();
+    (AppState::Stopped, Some(why), Some(format!("`quorate app history {name}` has the cause")))
+}
+
 /// Returns the status of an application.
-pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App) -> AppDoc {
+pub(crate) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App) -> AppDoc {
     let reports = view.live_reports(name);
     let count = |state: State| reports.iter().filter(|(_, report)| report.state == state).count();
     let wanted = match app.definition.mode {
@@ -57,44 +66,37 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
     let (state, why, help) = match () {
         () if view.is_unread(name) => {
             let why = "a newer version of Quorate changed the definition; this node still uses the previous one";
-            ("unknown", Some(why.to_owned()), Some("upgrade this node".to_owned()))
+            (AppState::Unknown, Some(why.to_owned()), Some("upgrade this node".to_owned()))
         }
         () if !app.runs() && reports.iter().any(|(_, report)| report.is_at_work()) => {
-            ("stopping", None, None)
+            (AppState::Stopping, None, None)
         }
-        () if awaits_first_version(view, name) => match view.active_deploy(name) {
-            Some(_) => ("starting", Some("its first version is being deployed".to_owned()), None),
-            None => {
-                let why =
-                    "it is stopped, because no deploy has brought a working version".to_owned();
-                ("stopped", Some(why), Some(format!("`quorate app history {name}` has the cause")))
-            }
-        },
+        () if awaits_first_version(view, name) => explain_first_version(view, name),
         () if app.rests() && !app.zone.as_ref().is_some_and(Zone::is_witness) => {
             let why = "it was stopped by an operator".to_owned();
-            ("stopped", Some(why), Some(format!("quorate app start {name}")))
+            (AppState::Stopped, Some(why), Some(format!("quorate app start {name}")))
         }
         () if app.zone.as_ref().is_some_and(|zone| zone.owns() && !zone.runs()) => {
             let why = "it is stopped until another zone completes or cancels a handover";
             let help = format!(
                 "if that zone is lost, `quorate zone promote {name}` takes the application back"
             );
-            ("waiting", Some(why.to_owned()), Some(help))
+            (AppState::Waiting, Some(why.to_owned()), Some(help))
         }
         () if !app.runs() => {
             let why = "it is running, or about to start, in another zone".to_owned();
-            ("elsewhere", Some(why), Some(format!("quorate zone status {name}")))
+            (AppState::Elsewhere, Some(why), Some(format!("quorate zone status {name}")))
         }
-        () if ready >= wanted => ("ready", None, None),
-        () => context.explain_shortfall(if ready > 0 { Some("partly") } else { None }),
+        () if ready >= wanted => (AppState::Ready, None, None),
+        () => context.explain_shortfall(if ready > 0 { Some(AppState::Partly) } else { None }),
     };
     AppDoc {
         update: None,
         deployment: <_>::default(),
         name: name.to_string(),
-        mode: app.definition.mode.to_string(),
+        mode: app.definition.mode.into(),
         can_lose: LossDoc::all_of(view, app),
-        state: state.to_owned(),
+        state,
         ready: ready as u64,
         wanted: wanted as u64,
         why,
@@ -132,7 +134,7 @@ fn instance(app: &App, node: NodeId, report: &Report) -> InstanceDoc {
 
 /// Returns the status of an application when the quorum is unreachable. `here` is the report of
 /// this node's instance, if there is one.
-pub(super) fn local_app_status(
+pub(crate) fn local_app_status(
     view: &View,
     name: &Name,
     app: &App,
@@ -147,9 +149,9 @@ pub(super) fn local_app_status(
         update: None,
         deployment: <_>::default(),
         name: name.to_string(),
-        mode: app.definition.mode.to_string(),
+        mode: app.definition.mode.into(),
         can_lose: LossDoc::all_of(view, app),
-        state: "unknown".to_owned(),
+        state: AppState::Unknown,
         ready: u64::from(here.is_some_and(|report| report.state == State::Ready)),
         wanted: if !app.runs() { 0 } else { app.definition.count.map_or(1, u64::from) },
         why: Some(why.to_owned()),
@@ -165,14 +167,14 @@ pub(super) fn local_app_status(
 }
 
 /// Returns the status of an application whose definition this version cannot parse.
-pub(super) fn unreadable_app_status(name: &Name) -> AppDoc {
+pub(crate) fn unreadable_app_status(name: &Name) -> AppDoc {
     AppDoc {
         update: None,
         deployment: <_>::default(),
         name: name.to_string(),
-        mode: "unknown".to_owned(),
+        mode: AppMode::Unknown,
         can_lose: Vec::new(),
-        state: "unknown".to_owned(),
+        state: AppState::Unknown,
         ready: 0,
         wanted: 0,
         why: Some(
@@ -197,7 +199,7 @@ struct StatusContext<'a> {
     reports: &'a [(NodeId, &'a Report)],
 }
 
-type Explanation = (&'static str, Option<String>, Option<String>);
+type Explanation = (AppState, Option<String>, Option<String>);
 
 impl StatusContext<'_> {
     /// Returns the command that shows a failed program's output, unless it has not run.
@@ -208,7 +210,7 @@ impl StatusContext<'_> {
 
     /// Explains why fewer instances are ready than desired. Causes are checked in order of
     /// priority, and the first that applies is returned.
-    fn explain_shortfall(&self, partly: Option<&'static str>) -> Explanation {
+    fn explain_shortfall(&self, partly: Option<AppState>) -> Explanation {
         let name = self.name;
         let first = |state| self.reports.iter().find(|(_, report)| report.state == state);
         let verdict =
@@ -218,7 +220,8 @@ impl StatusContext<'_> {
             it.is_unfinished(&release_version(&self.app.definition)) && !it.is_under_way()
         }) && let Some((node, report)) = first(State::Failed).or(first(State::Pausing))
         {
-            let state = if report.state == State::Failed { "failed" } else { "failing" };
+            let state =
+                if report.state == State::Failed { AppState::Failed } else { AppState::Failing };
             let why = format!("on {}, {}", self.called.node(*node), report.why);
             return verdict(state, why, format!("`quorate app logs {name} --job release`"));
         }
@@ -229,12 +232,16 @@ impl StatusContext<'_> {
             );
             let help = format!("after fixing the cause, `quorate app restart {name}`");
             let logs = self.logs_command(&node, report);
-            return verdict("failed", why, logs.map_or_default(|it| it + "; ") + &help);
+            return verdict(AppState::Failed, why, logs.map_or_default(|it| it + "; ") + &help);
         }
         if let Some((node, report)) = first(State::Pausing) {
             let (node, why) = (self.called.node(*node), &report.why);
             let why = format!("it failed on {node}, which tries again shortly: {why}");
-            return (partly.unwrap_or("failing"), Some(why), self.logs_command(&node, report));
+            return (
+                partly.unwrap_or(AppState::Failing),
+                Some(why),
+                self.logs_command(&node, report),
+            );
         }
         let is_steady = first(State::Starting).is_none() && first(State::Stopping).is_none();
         let obstacle = replicas::obstacle(self.view, self.app, &|node| self.called.node(node));
@@ -242,9 +249,10 @@ impl StatusContext<'_> {
             if replicas::are_being_created(self.view, self.app) {
                 let has_database = self.app.definition.own_databases().next().is_some();
                 let what = if has_database { "database" } else { "storage" };
-                return ("starting", Some(format!("its {what} is about to be created")), None);
+                let why = format!("its {what} is about to be created");
+                return (AppState::Starting, Some(why), None);
             }
-            return verdict("waiting", why, help);
+            return verdict(AppState::Waiting, why, help);
         }
         if let Some((_, report)) = first(State::Waiting) {
             if let Some(other) =
@@ -252,10 +260,10 @@ impl StatusContext<'_> {
             {
                 let why = format!("it depends on `{other}`, but no application has that name");
                 let help = "define that application with `quorate app apply`, or correct `after`";
-                return verdict("waiting", why, help.to_owned());
+                return verdict(AppState::Waiting, why, help.to_owned());
             }
             return verdict(
-                "waiting",
+                AppState::Waiting,
                 report.why.clone(),
                 "`quorate app list` shows the status of its dependencies".to_owned(),
             );
@@ -265,13 +273,14 @@ impl StatusContext<'_> {
         }
         if let Some((why, is_alone)) = self.waits_for_replicas() {
             let help = "`quorate node list` shows which nodes are up".to_owned();
-            return verdict(if is_alone { "waiting" } else { "starting" }, why, help);
+            let state = if is_alone { AppState::Waiting } else { AppState::Starting };
+            return verdict(state, why, help);
         }
         self.explain_startup(partly)
     }
 
     /// Explains a shortfall when no instance has failed or is blocked.
-    fn explain_startup(&self, partly: Option<&'static str>) -> Explanation {
+    fn explain_startup(&self, partly: Option<AppState>) -> Explanation {
         let name = self.name;
         let first = |state| self.reports.iter().find(|(_, report)| report.state == state);
         let verdict =
@@ -281,37 +290,37 @@ impl StatusContext<'_> {
             Some((node, report)) if report.failures > 0 && !report.why.is_empty() => {
                 let node = self.called.node(*node);
                 let why = format!("it is restarting on {node}; last failure: {}", report.why);
-                (partly.unwrap_or("failing"), Some(why), self.logs_command(&node, report))
+                (partly.unwrap_or(AppState::Failing), Some(why), self.logs_command(&node, report))
             }
             // A pool in the middle of an ordinary start needs no attention.
             Some((node, report)) if !report.why.is_empty() && partly.is_none() => {
                 let node = self.called.node(*node);
                 let why = format!("on {node}: {}", report.why);
-                verdict("starting", why, format!("`quorate app logs {name} --on {node}`"))
+                verdict(AppState::Starting, why, format!("`quorate app logs {name} --on {node}`"))
             }
-            Some(_) => (partly.unwrap_or("starting"), None, None),
+            Some(_) => (partly.unwrap_or(AppState::Starting), None, None),
             None if !self.view.table(name).iter().any(|id| self.view.is_up(id.0)) => {
                 let nodes = self.called.nodes(self.view.table(name).iter().map(|id| id.0));
                 let why = format!(
                     "none of its assigned nodes is currently running applications: {nodes}"
                 );
-                verdict("unplaced", why, "start a node with `quorate up --apps`".to_owned())
+                verdict(AppState::Unplaced, why, "start a node with `quorate up --apps`".to_owned())
             }
             None if partly.is_some() && self.has_too_few_nodes() => {
                 let why = "there are fewer eligible nodes than desired instances";
-                verdict("partly", why.to_owned(), format!("quorate app explain {name}"))
+                verdict(AppState::Partly, why.to_owned(), format!("quorate app explain {name}"))
             }
             None if self.app.zone.as_ref().and_then(Zone::witnessed).is_some() => {
                 let why = "its nodes have not started it yet: they are waiting for a lease from the \
                      other zones, or for the previous instance's lease to \
                      expire";
-                verdict("starting", why.to_owned(), format!("quorate zone status {name}"))
+                verdict(AppState::Starting, why.to_owned(), format!("quorate zone status {name}"))
             }
             None => {
                 let why = "its nodes have not started it yet: they are starting up, or waiting for the \
                      previous instance's lease to expire";
                 verdict(
-                    "starting",
+                    AppState::Starting,
                     why.to_owned(),
                     "`quorate node list` shows which nodes are up".to_owned(),
                 )
@@ -362,15 +371,15 @@ impl StatusContext<'_> {
             let why =
                 format!("its eligible nodes are unreachable or do not run applications: {away}");
             let help = "run `quorate up --apps` on those nodes; `quorate app explain` shows why the others are not eligible";
-            return ("unplaced", Some(why), Some(help.to_owned()));
+            return (AppState::Unplaced, Some(why), Some(help.to_owned()));
         }
         if !judged.iter().any(|node| self.view.is_up(node.node)) {
             let why = "no reachable node runs applications";
             let help = "start one with `quorate up --apps`; `quorate node list` shows such nodes";
-            return ("unplaced", Some(why.to_owned()), Some(help.to_owned()));
+            return (AppState::Unplaced, Some(why.to_owned()), Some(help.to_owned()));
         }
         if judged.iter().any(|node| node.score.is_some()) {
-            return ("starting", Some("it is being scheduled".to_owned()), help);
+            return (AppState::Starting, Some("it is being scheduled".to_owned()), help);
         }
         let barred = judged.iter().filter(|node| self.view.is_up(node.node));
         let reasons =
@@ -379,7 +388,7 @@ impl StatusContext<'_> {
             .map(|(node, reason)| format!("{}: {}", self.called.node(node.node), reason.text))
             .collect();
         (
-            "unplaced",
+            AppState::Unplaced,
             Some(format!("no node is eligible to run it ({})", summaries.join("; "))),
             help,
         )

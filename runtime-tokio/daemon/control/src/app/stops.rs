@@ -1,45 +1,16 @@
-//! The status of planned stops, and the request that forces them.
+//! The status of planned stops.
 
-use quorate_core::apps::record::stop::{self, RETURN_WITHIN_MS, Stop};
+use quorate_core::apps::record::stop::{RETURN_WITHIN_MS, Stop};
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::values::{Mode, Name, Span};
 use quorate_core::machine::NodeId;
 
 use super::status::NodeNames;
-use super::{Apps, requested};
 use crate::date::{now_ms, utc};
-use crate::protocol::Failure;
 use crate::protocol::app::{StopDoc, StopState};
 
 /// How long after it began a stop that may have lost data is a warning, in milliseconds.
 const WARN_FOR_MS: u64 = 3_600_000;
-
-impl Apps<'_> {
-    pub(super) async fn force_stops(
-        &self,
-        name: Option<Name>,
-        node: Option<String>,
-    ) -> Result<(), Failure> {
-        let node = requested(self.handles, node).await?;
-        let view = self.view().await?;
-        let mut done = "unchanged";
-        for ((app, at), seen) in &view.deployments().stops {
-            let is_chosen =
-                name.as_ref().is_none_or(|it| it == app) && node.is_none_or(|it| it == *at);
-            let is_awaited = view.awaited_stop(app).is_some_and(|(node, _)| node == *at);
-            if !is_chosen || !(is_awaited || view.is_stopping(app, *at)) {
-                continue;
-            }
-            // A later stop, which the operator has not seen, is left alone.
-            let force = |it: &mut Stop| it.is_forced |= it.at_ms == seen.at_ms && !it.is_over;
-            let forced = self.registry.update(&stop::key(app, *at), force).await;
-            forced.map_err(|error| self.failed(app.as_str(), &error))?;
-            done = "forced";
-        }
-        let name = name.map_or_default(|it| it.to_string());
-        self.send(super::AppAnswer::Done { name, done: done.to_owned(), note: None }).await
-    }
-}
 
 /// Returns a text that changes whenever a stop makes progress.
 pub(super) fn progress(view: &View) -> String {

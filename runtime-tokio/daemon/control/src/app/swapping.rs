@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use crate::protocol::{Code, Failure};
 
-pub(super) struct LocalReplicas {
-    pub(super) app: Name,
-    pub(super) databases: Vec<Database>,
+pub(crate) struct LocalReplicas {
+    pub(crate) app: Name,
+    pub(crate) databases: Vec<Database>,
     /// What the operator has asked for.
-    pub(super) source: Source,
+    pub(crate) source: Source,
 }
 
 impl LocalReplicas {

@@ -1,4 +1,4 @@
-//! `quorate app usage`.
+//! Collects what the instances of an application use.
 
 use quorate_app_host::instances::Refusal;
 use quorate_app_host::usage::Sample;
@@ -9,12 +9,16 @@ use tokio::task::JoinSet;
 
 use super::{Apps, missing};
 use crate::protocol::Failure;
-use crate::protocol::app::AppAnswer;
+use crate::protocol::app::AppUsageDoc;
 use crate::protocol::deploy::{ServiceSamples, UsageDoc};
 
 impl Apps<'_> {
-    /// Sends what each instance uses, or only one `service` of a stack.
-    pub(super) async fn usage(&self, name: &Name, service: Option<&str>) -> Result<(), Failure> {
+    /// Returns what each instance uses, or only one `service` of a stack.
+    pub(crate) async fn usage(
+        &self,
+        name: &Name,
+        service: Option<&str>,
+    ) -> Result<Vec<AppUsageDoc>, Failure> {
         let view = self.view().await?;
         let definition = &view.app(name).ok_or_else(|| missing(name))?.definition;
         let is_stack = definition.stack.is_some();
@@ -42,6 +46,8 @@ impl Apps<'_> {
         }
         let mut answers = all.join_all().await;
         answers.sort_by_key(|(node, _)| *node);
+
+        let mut usages = Vec::new();
         for (node, answer) in answers {
             let document = |Sample { at_ms, millicores, memory_bytes, .. }| UsageDoc {
                 at_ms,
@@ -58,8 +64,8 @@ impl Apps<'_> {
             let services = services.into_iter().map(|(name, all)| (name, documents(all)));
             let services = ServiceSamples(services.collect());
             let node = node.to_string();
-            self.send(AppAnswer::Usage { node, samples, commits, problem, services }).await?;
+            usages.push(AppUsageDoc { node, samples, commits, problem, services });
         }
-        Ok(())
+        Ok(usages)
     }
 }

@@ -1,20 +1,21 @@
-//! `quorate app volume`: copies plain files into and out of a volume.
+//! Selects a volume, and copies plain files out of it.
 
 use std::path::{Component, Path, PathBuf};
 
-use quorate_app_host::{Export, Import, Source};
-use quorate_core::apps::data::replicas::Replicas;
-use quorate_core::apps::record::{App, View};
+use quorate_app_host::{Export, Source};
+use quorate_core::apps::record::App;
 use quorate_core::apps::values::Name;
 use quorate_stack::locate;
 
-use super::restore::{lock_timeout, restore_point};
-use super::{Apps, missing, node_names};
-use crate::date::utc;
+use super::restore::restore_point;
+use super::{Apps, missing};
 use crate::protocol::{Code, Failure};
 
 /// Returns the image's name, and the requested volume or else the only one.
-fn select<'a>(app: &'a App, requested: Option<&str>) -> Result<(&'a Name, Name), Failure> {
+pub(crate) fn select<'a>(
+    app: &'a App,
+    requested: Option<&str>,
+) -> Result<(&'a Name, Name), Failure> {
     let name = &app.definition.name;
     if app.zone.as_ref().is_some_and(|zone| !zone.owns()) {
         return Err(Failure::refused(format!(
@@ -65,7 +66,7 @@ fn select_files<'a>(
     Ok((image, volume, relative))
 }
 
-pub(super) fn absolute(path: String) -> Result<PathBuf, Failure> {
+pub(crate) fn absolute(path: String) -> Result<PathBuf, Failure> {
     match path.starts_with('/') {
         true => Ok(path.into()),
         false => Err(Failure::usage(format!("`{}` is not an absolute path", path.escape_debug()))),
@@ -89,74 +90,8 @@ fn inside(app: &App, volume: &Name, path: &str) -> Result<PathBuf, Failure> {
 }
 
 impl Apps<'_> {
-    pub(super) async fn import_volume(
-        &self,
-        name: &Name,
-        volume: Option<Name>,
-        from: Option<String>,
-        overwrite: bool,
-    ) -> Result<(), Failure> {
-        let view = self.view().await?;
-        let app = view.app(name).ok_or_else(|| missing(name))?;
-        let (image, volume) = select(app, volume.as_ref().map(Name::as_str))?;
-        let replica = self.replica(app, image)?;
-        if !app.stopped && view.reports(name).any(|(_, report)| report.token.is_some()) {
-            return Err(Failure::refused(format!(
-                "`{name}` is running: run `quorate app stop {name}` first"
-            )));
-        }
-        let from = from.map(absolute).transpose()?;
-        if from.is_none() {
-            self.check_has_own_files(&view, app, &volume).await?;
-        }
-        self.check_sole_replica(&view, name, image).await?;
-        let mut import = Import::new(app.definition.clone(), volume, from);
-        import.overwrite = overwrite;
-        replica.import_volume(import, lock_timeout(&view, app)).await.map_err(Failure::refused)?;
-        let note = self.start_from_here(app).await?;
-        self.done(name, "imported", note).await
-    }
-
-    /// Checks that the files at a volume's own path are the current ones. After a change from `files`, only
-    /// the last primary has those.
-    async fn check_has_own_files(
-        &self,
-        view: &View,
-        app: &App,
-        volume: &Name,
-    ) -> Result<(), Failure> {
-        let name = &app.definition.name;
-        if app.definition.is_inside_container(&app.definition.volume[volume]) {
-            let why =
-                format!("the path of `{volume}` is inside the container: add `--from DIRECTORY`");
-            return Err(Failure::usage(why));
-        }
-        let archive =
-            quorate_core::apps::definition::files::ARCHIVE.parse().expect("it is a valid name");
-        let last = Replicas::of(view, name, &archive).primary();
-        let Some(node) = last.filter(|node| *node != self.handles.node.id()) else { return Ok(()) };
-        Err(Failure::refused(format!(
-            "`{name}` last had its `files` on {}, and this node's may be outdated: run the command there, \
-             or choose a directory with `--from`",
-            node_names(self.handles).await?.node(node)
-        )))
-    }
-
-    pub(super) async fn export_volume(
-        &self,
-        name: &Name,
-        volume: Option<String>,
-        to: String,
-        path: Option<String>,
-        at_ms: Option<u64>,
-    ) -> Result<(), Failure> {
-        let taken_ms = self.copy_out(name, volume, to, path, at_ms).await?;
-        self.done(name, "exported", taken_ms.map(|ms| format!("the files are as of {}", utc(ms))))
-            .await
-    }
-
     /// Returns when a past state was recorded.
-    pub(super) async fn copy_out(
+    pub(crate) async fn copy_out(
         &self,
         name: &Name,
         volume: Option<String>,

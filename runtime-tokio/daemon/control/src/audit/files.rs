@@ -240,7 +240,7 @@ impl Files {
 
     /// Returns the days that a query reads, oldest first, each with the positions of the matches to
     /// return. They have an end, because more records may arrive before the day is read.
-    pub(super) fn plan(&self, query: &AuditQuery) -> io::Result<Vec<(Day, Range<usize>)>> {
+    pub(crate) fn plan(&self, query: &AuditQuery) -> io::Result<Vec<(Day, Range<usize>)>> {
         let days =
             query.since_ms.unwrap_or(0) / DAY_MS..=query.until_ms.unwrap_or(u64::MAX) / DAY_MS;
         let mut plan = Vec::new();

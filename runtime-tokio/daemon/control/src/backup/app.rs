@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
@@ -19,25 +20,25 @@ use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
 use quorate_core::procedures::start::hold;
 use quorate_platform::fs::{self, Entry};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Item, Read};
-use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
 use super::secrets::recover_artifact;
 use super::snapshots;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
 use crate::app::secrets::missing_secret;
+use crate::app::{self, Apps};
 use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
 use crate::date::utc;
+use crate::declaration::Context;
 use crate::failures::node_failure;
-use crate::handles::{NodeHandles, REPLY_QUEUE};
-use crate::protocol::app::AppRequest;
+use crate::handles::NodeHandles;
 use crate::protocol::backup::RestoreOptions;
 use crate::protocol::{Code, Failure};
 use crate::refusals::procedure_failure;
 
-/// Timeout of each request to the cluster, in milliseconds.
-const TIMEOUT_MS: u64 = 10_000;
+/// Timeout of each request to the cluster.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A database in the backup.
 pub(super) struct SavedDatabase<'a> {
@@ -209,7 +210,8 @@ pub(super) async fn restore(
     match (hold, afterwards) {
         (Some(reason), _) => todo.push(reason),
         (None, Afterwards::Start) => {
-            perform(handles, AppRequest::Start { name: name.clone(), force: false }).await?;
+            let apps = apps(handles);
+            boxed(|| apps.start(name, false)).await?;
         }
         (None, _) => todo.push(format!("`{name}` is stopped: `quorate app start {name}`")),
     }
@@ -392,21 +394,12 @@ impl SavedDatabases for SavedFiles<'_> {
     type Error = Failure;
 
     async fn restore(&self, database: &Name, is_confirmed: bool) -> Result<(), Failure> {
-        let request = AppRequest::Restore {
-            name: self.app.clone(),
-            database: Some(database.clone()),
-            at_ms: None,
-            from: Some(self.directory.join(database.as_str()).to_string_lossy().into_owned()),
-            yes: is_confirmed,
-        };
-        perform(self.handles, request).await
+        let from = self.directory.join(database.as_str()).to_string_lossy().into_owned();
+        let (apps, source) = (apps(self.handles), app::restore::source(None, Some(from))?);
+        boxed(|| apps.restore_here(self.app, Some(database), source, is_confirmed)).await.map(drop)
     }
 }
 
-/// Executes an application request and discards its replies.
-async fn perform(handles: &NodeHandles, request: AppRequest) -> Result<(), Failure> {
-    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let answer =
-        async move { boxed(|| crate::app::answer(handles, TIMEOUT_MS, request, &sender)).await };
-    tokio::join!(answer, async { while replies.recv().await.is_some() {} }).0
+fn apps(handles: &NodeHandles) -> Apps<'_> {
+    Apps::new(Context { handles, timeout: TIMEOUT })
 }

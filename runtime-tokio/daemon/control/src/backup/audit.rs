@@ -2,17 +2,20 @@
 
 use quorate_backup::Contents;
 
-use super::support::{Source, at, blocking, failure, reply, send_bytes};
+use super::support::{Source, at, blocking, failure, send_bytes};
 use crate::audit::files::{Files, parse};
 use crate::handles::{NodeHandles, Replies};
 use crate::lines;
 use crate::protocol::Failure;
 use crate::protocol::audit::AuditQuery;
-use crate::protocol::backup::BackupAnswer;
+use crate::protocol::backup::{ExportReply, NoteDoc, PartEndDoc, PartStartDoc};
 
-pub(super) async fn export(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
+pub(super) async fn export(
+    handles: &NodeHandles,
+    replies: &Replies<ExportReply>,
+) -> Result<(), Failure> {
     let files = Files::of(&handles.data);
-    reply(replies, BackupAnswer::PartStart { label: "the audit log".into(), bytes: None }).await?;
+    replies.send(PartStartDoc { label: "the audit log".into(), bytes: None }).await?;
     for day in files.sizes().unwrap_or_default().into_keys() {
         let files = files.clone();
         let read = blocking(move || {
@@ -23,11 +26,11 @@ pub(super) async fn export(handles: &NodeHandles, replies: &Replies) -> Result<(
             Ok(text) => send_bytes(replies, text.into()).await?,
             Err(error) => {
                 let text = format!("a day of the audit log is left out: {error}");
-                reply(replies, BackupAnswer::Note { text }).await?;
+                replies.send(NoteDoc { text }).await?;
             }
         }
     }
-    reply(replies, BackupAnswer::PartEnd { contents: Contents::Audit, keys: 0 }).await
+    replies.send(PartEndDoc { contents: Contents::Audit, keys: 0 }).await
 }
 
 /// Adds the backup's records to this node's. Repeating that only stores duplicates, which no query

@@ -25,11 +25,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::support::{PIECE_BYTES, backups, blocking, reply, send_bytes};
+use super::support::{PIECE_BYTES, backups, blocking, send_bytes};
 use crate::backup_state::TEMPORARY;
 use crate::handles::{NodeHandles, Replies};
 use crate::lines;
-use crate::protocol::backup::BackupAnswer;
+use crate::protocol::backup::{ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc};
 use crate::protocol::{Code, Failure};
 
 const ROOM: &str = "database-snapshot";
@@ -57,13 +57,13 @@ struct Header {
 pub(super) async fn export(
     handles: &NodeHandles,
     view: &View,
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<(), Failure> {
     let unread: Vec<Name> = view.unread().cloned().collect();
     for name in unread {
         let what =
             format!("the databases of `{name}`, which a newer version defined: upgrade this node");
-        reply(replies, BackupAnswer::Missing { what }).await?;
+        replies.send(MissingDoc { what }).await?;
     }
     let apps: Vec<_> = view.apps().collect();
     if apps.iter().any(|(_, record)| record.runs() && !record.definition.files.is_empty()) {
@@ -72,11 +72,11 @@ pub(super) async fn export(
     for (app, record) in apps {
         if record.zone.as_ref().is_some_and(|zone| !zone.owns()) {
             let text = format!("`{app}` belongs to another zone: back it up there");
-            reply(replies, BackupAnswer::Note { text }).await?;
+            replies.send(NoteDoc { text }).await?;
             continue;
         }
         if let Some(text) = warning_about_files(view, app, record.definition.archive()) {
-            reply(replies, BackupAnswer::Note { text }).await?;
+            replies.send(NoteDoc { text }).await?;
         }
         for name in record.definition.copy_order().collect::<Vec<_>>() {
             let export = DatabaseExport { handles, app, name, replies };
@@ -103,7 +103,7 @@ pub(super) async fn from_any_replica(
     handles: &NodeHandles,
     view: &View,
     (app, name): (&Name, &Name),
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<Copied<Baseline>, Failure> {
     let export = DatabaseExport { handles, app, name, replies };
     export.source(view).copy_from_any(&export).await
@@ -113,7 +113,7 @@ struct DatabaseExport<'a> {
     handles: &'a NodeHandles,
     app: &'a Name,
     name: &'a Name,
-    replies: &'a Replies,
+    replies: &'a Replies<ExportReply>,
 }
 
 enum Transfer {
@@ -187,14 +187,16 @@ impl Export for DatabaseExport<'_> {
     }
 
     async fn send(&self, message: Message<Contents>) -> Result<(), Failure> {
-        let answer = match message {
-            Message::Piece(piece) => return send_bytes(self.replies, piece).await,
-            Message::PartStart { label, bytes } => BackupAnswer::PartStart { label, bytes },
-            Message::PartEnd(contents) => BackupAnswer::PartEnd { contents, keys: 0 },
-            Message::Missing(what) => BackupAnswer::Missing { what },
-            Message::Note(text) => BackupAnswer::Note { text },
-        };
-        reply(self.replies, answer).await
+        let replies = self.replies;
+        match message {
+            Message::Piece(piece) => send_bytes(replies, piece).await,
+            Message::PartStart { label, bytes } => {
+                replies.send(PartStartDoc { label, bytes }).await
+            }
+            Message::PartEnd(contents) => replies.send(PartEndDoc { contents, keys: 0 }).await,
+            Message::Missing(what) => replies.send(MissingDoc { what }).await,
+            Message::Note(text) => replies.send(NoteDoc { text }).await,
+        }
     }
 
     async fn sleep(&self, ms: u64) {

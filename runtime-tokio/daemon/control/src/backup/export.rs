@@ -25,7 +25,7 @@ use quorate_runtime_tokio::node::values::RowValue;
 use super::marker::Marker;
 use super::records::{add_item, add_row};
 use super::registry::{LEVEL_KEY, lacking};
-use super::support::{PIECE_BYTES, cluster_failure, refused, reply, send_bytes};
+use super::support::{PIECE_BYTES, cluster_failure, refused, send_bytes};
 use super::{audit, databases, half_restored, omissions, secrets};
 use crate::app::restoring;
 use crate::cluster::incomplete;
@@ -33,7 +33,7 @@ use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::handles::{NodeHandles, Replies};
 use crate::protocol::Failure;
-use crate::protocol::backup::BackupAnswer;
+use crate::protocol::backup::{ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc};
 use crate::stores::{Store, visit_all, visit_stopped};
 use crate::token::is_reserved;
 
@@ -56,10 +56,10 @@ struct Capture {
     unsynced: usize,
 }
 
-pub(super) async fn export(
+pub(crate) async fn export(
     handles: &NodeHandles,
     is_encrypted: bool,
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<(), Failure> {
     let node = &handles.node;
     if Marker::read(&handles.data)?.is_some() {
@@ -72,7 +72,7 @@ pub(super) async fn export(
     };
     let (mesh, created_ms) = (founding.store().to_string(), now_ms());
     let origin = Origin { mesh, node: node.id().to_string(), created_ms, scheduled: false };
-    reply(replies, BackupAnswer::Exporting(origin)).await?;
+    replies.send(origin).await?;
     if state == Some(State::Removed) {
         missing(replies, "later writes: this node was removed from the mesh".into()).await?;
     }
@@ -95,20 +95,24 @@ pub(super) async fn export(
     }
 }
 
-async fn missing(replies: &Replies, what: String) -> Result<(), Failure> {
-    reply(replies, BackupAnswer::Missing { what }).await
+async fn missing(replies: &Replies<ExportReply>, what: String) -> Result<(), Failure> {
+    replies.send(MissingDoc { what }).await
 }
 
-async fn note(replies: &Replies, text: String) -> Result<(), Failure> {
-    reply(replies, BackupAnswer::Note { text }).await
+async fn note(replies: &Replies<ExportReply>, text: String) -> Result<(), Failure> {
+    replies.send(NoteDoc { text }).await
 }
 
-async fn start(replies: &Replies, label: String, bytes: Option<u64>) -> Result<(), Failure> {
-    reply(replies, BackupAnswer::PartStart { label, bytes }).await
+async fn start(
+    replies: &Replies<ExportReply>,
+    label: String,
+    bytes: Option<u64>,
+) -> Result<(), Failure> {
+    replies.send(PartStartDoc { label, bytes }).await
 }
 
 /// Exports every declared store, and reports each one that cannot be exported.
-async fn stores(handles: &NodeHandles, replies: &Replies) -> Result<(), Failure> {
+async fn stores(handles: &NodeHandles, replies: &Replies<ExportReply>) -> Result<(), Failure> {
     // A store that a peer has just created must be known and open before the others are captured.
     handles.node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
     let mut left = declared::all(&handles.node).await.map_err(node_failure)?;
@@ -188,7 +192,11 @@ async fn capture(store: Store) -> Result<Capture, Failure> {
     })
 }
 
-async fn store(name: &str, mut captured: Capture, replies: &Replies) -> Result<(), Failure> {
+async fn store(
+    name: &str,
+    mut captured: Capture,
+    replies: &Replies<ExportReply>,
+) -> Result<(), Failure> {
     let mut scanned = rows(name, &captured, replies).await;
     if matches!(scanned, Err(ScanError::Node(NodeError::Forgotten))) {
         // Pruning has removed an entry of the snapshot.
@@ -215,7 +223,7 @@ async fn store(name: &str, mut captured: Capture, replies: &Replies) -> Result<(
         match blob(&captured, reference, replies).await {
             Ok(()) => {
                 let contents = Contents::Blob { store: name.to_owned(), hash: hash.to_string() };
-                reply(replies, BackupAnswer::PartEnd { contents, keys: 0 }).await?;
+                replies.send(PartEndDoc { contents, keys: 0 }).await?;
             }
             Err(why) => {
                 missing(replies, format!("the value of `{key}` in store `{name}`: {why}")).await?;
@@ -247,7 +255,7 @@ impl From<Failure> for ScanError {
 async fn rows(
     name: &str,
     captured: &Capture,
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<BTreeMap<Hash, String>, ScanError> {
     let (mut blob_keys, mut conflicts) = (BTreeMap::new(), Vec::new());
     let mut note_blob = |key: &[u8], value: &[u8]| {
@@ -293,18 +301,22 @@ async fn rows(
             }
         }
     }
-    reply(replies, BackupAnswer::PartEnd { contents, keys }).await?;
+    replies.send(PartEndDoc { contents, keys }).await?;
     if losers > 0 {
         start(replies, format!("conflicts of store `{name}`"), None).await?;
         send_bytes(replies, out.into()).await?;
         let contents = Contents::Conflicts { store: name.to_owned() };
-        reply(replies, BackupAnswer::PartEnd { contents, keys: losers }).await?;
+        replies.send(PartEndDoc { contents, keys: losers }).await?;
     }
     Ok(blob_keys)
 }
 
 /// Sends a blob, from the local disk or from the members that have it.
-async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> Result<(), Failure> {
+async fn blob(
+    captured: &Capture,
+    reference: &Reference,
+    replies: &Replies<ExportReply>,
+) -> Result<(), Failure> {
     let item =
         Item { key: Vec::new(), value: Value::Register(reference.text().into()), conflict: false };
     let download = captured.store.handles.node.download(&item, 0..u64::MAX);
@@ -319,7 +331,7 @@ async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> R
 async fn report_gaps(
     snapshot: &RegistrySnapshot,
     items: &[RegistryItem],
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<(), Failure> {
     if let Some(state) = incomplete::of_snapshot(snapshot) {
         missing(replies, lacking(state)).await?;
@@ -340,7 +352,7 @@ async fn report_gaps(
 async fn registry(
     handles: &NodeHandles,
     is_encrypted: bool,
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<Option<View>, Failure> {
     let cluster = handles.node.cluster().with_timeout(REGISTRY_TIMEOUT);
     let snapshot = match cluster.snapshot().await {
@@ -401,6 +413,6 @@ async fn registry(
     add_item(&mut out, level);
     send_bytes(replies, out.into()).await?;
     let contents = Contents::Registry { revision: snapshot.revision() };
-    reply(replies, BackupAnswer::PartEnd { contents, keys }).await?;
+    replies.send(PartEndDoc { contents, keys }).await?;
     Ok(Some(view))
 }

@@ -9,19 +9,19 @@ use quorate_core::machine::NodeId;
 
 use super::marker::Marker;
 use super::registry::{SavedRegistry, lacking};
-use super::support::{Source, backups, failure, has_user_keys, refused, reply};
+use super::support::{Source, backups, failure, has_user_keys, refused};
 use super::{app, audit, half_restored, store};
 use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
 use crate::handles::{NodeHandles, Replies};
-use crate::protocol::backup::{BackupAnswer, BackupDoc, RestoreOptions, RestoreScope};
+use crate::protocol::backup::{BackupDoc, ProgressDoc, RestoreOptions, RestoreScope, RestoredDoc};
 use crate::protocol::{Code, Failure};
 use crate::stores::visit_all;
 
 /// Checks that the node can accept a restore. Returns a description of the data that the restore
 /// would overwrite, if any.
-pub(super) async fn check(
+pub(crate) async fn check(
     handles: &NodeHandles,
     scope: &RestoreScope,
     origin: &Origin,
@@ -88,12 +88,12 @@ async fn store_with_keys(handles: &NodeHandles) -> Result<Option<String>, Failur
     Ok(None)
 }
 
-pub(super) async fn restore(
+pub(crate) async fn restore(
     handles: &NodeHandles,
     file: &str,
     options: &RestoreOptions,
-    replies: &Replies,
-) -> Result<(), Failure> {
+    replies: &Replies<ProgressDoc>,
+) -> Result<RestoredDoc, Failure> {
     let staged = backups(handles)?.held().take(&handles.data, file)?;
     let busy = backups(handles)?.busy().try_lock();
     let _busy = busy.map_err(|_| {
@@ -129,7 +129,7 @@ pub(super) async fn restore(
     let notes = source.manifest.notes.iter();
     todo.extend(notes.map(|note| format!("check what was noted when the backup was made: {note}")));
     let left_out = left_out(&source.manifest, &options.scope);
-    reply(replies, BackupAnswer::Restored { todo, left_out }).await
+    Ok(RestoredDoc { todo, left_out })
 }
 
 /// Reads the registry for a full restore. One that is not whole makes the backup incomplete, which

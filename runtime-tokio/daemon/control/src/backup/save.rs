@@ -6,7 +6,9 @@ use tokio::sync::mpsc;
 
 use super::support::failure;
 use crate::handles::{REPLY_QUEUE, Replies};
-use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
+use crate::protocol::backup::{
+    BackupDoc, CreatedDoc, ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc,
+};
 use crate::protocol::{Code, Failure, Reply};
 
 #[derive(Debug)]
@@ -53,7 +55,7 @@ impl Saver {
     /// Processes all replies of an export that runs in this process.
     pub(super) async fn take_all<F: Future<Output = Result<(), Failure>>>(
         &mut self,
-        export: impl FnOnce(Replies) -> F,
+        export: impl FnOnce(Replies<ExportReply>) -> F,
     ) -> Result<(), Failure> {
         let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
         let save = async {
@@ -62,34 +64,38 @@ impl Saver {
             }
             Ok(())
         };
-        tokio::try_join!(export(sender), save).map(drop)
+        tokio::try_join!(export(Replies::new(sender)), save).map(drop)
     }
 
-    /// Processes the next reply to
-    /// [`BackupRequest::Export`](crate::protocol::backup::BackupRequest::Export).
+    /// Processes the next reply of an export.
     pub async fn take(&mut self, reply: Reply) -> Result<(), Failure> {
         let message = match reply {
-            Reply::Piece { piece, .. } => Message::Piece(piece),
-            Reply::Backup(BackupAnswer::Exporting(origin)) => {
-                self.parts.0.check_replaces(&origin).await.map_err(failure)?;
-                self.origin = Some(origin);
-                return Ok(());
-            }
-            Reply::Backup(BackupAnswer::PartStart { label, bytes }) => {
-                Message::PartStart { label, bytes }
-            }
-            Reply::Backup(BackupAnswer::PartEnd { contents, keys }) => {
-                if let Contents::Store { name, newcomers_read_all: Some(_), .. } = &contents
-                    && !self.parts.0.is_encrypted()
-                {
-                    let note = format!("store `{name}` is encrypted, but this backup of it is not");
-                    self.receiver.notes.push(note);
+            Reply::Piece(piece) => Message::Piece(piece),
+            reply => match reply.take() {
+                Some(ExportReply::Exporting(origin)) => {
+                    self.parts.0.check_replaces(&origin).await.map_err(failure)?;
+                    self.origin = Some(origin);
+                    return Ok(());
                 }
-                Message::PartEnd((contents, keys))
-            }
-            Reply::Backup(BackupAnswer::Missing { what }) => Message::Missing(what),
-            Reply::Backup(BackupAnswer::Note { text }) => Message::Note(text),
-            _ => return Err(Failure::new(Code::Failed, "the node sent an unexpected reply")),
+                Some(ExportReply::PartStart(PartStartDoc { label, bytes })) => {
+                    Message::PartStart { label, bytes }
+                }
+                Some(ExportReply::PartEnd(PartEndDoc { contents, keys })) => {
+                    if let Contents::Store { name, newcomers_read_all: Some(_), .. } = &contents
+                        && !self.parts.0.is_encrypted()
+                    {
+                        let note =
+                            format!("store `{name}` is encrypted, but this backup of it is not");
+                        self.receiver.notes.push(note);
+                    }
+                    Message::PartEnd((contents, keys))
+                }
+                Some(ExportReply::Missing(MissingDoc { what })) => Message::Missing(what),
+                Some(ExportReply::Note(NoteDoc { text })) => Message::Note(text),
+                None => {
+                    return Err(Failure::new(Code::Failed, "the node sent an unexpected reply"));
+                }
+            },
         };
         self.receiver.receive(&mut self.parts, message).await.map_err(failure)
     }

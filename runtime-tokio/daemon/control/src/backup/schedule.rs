@@ -92,7 +92,7 @@ pub(super) async fn awaits_data(handles: &NodeHandles) -> Result<bool, Failure> 
 }
 
 /// Creates a backup with the schedule's settings, and records the result.
-pub(super) async fn run_now(handles: &NodeHandles) -> Result<CreatedDoc, Failure> {
+pub(crate) async fn run_now(handles: &NodeHandles) -> Result<CreatedDoc, Failure> {
     let backups = backups(handles)?;
     let Some(schedule) = backups.schedule() else {
         let message =

@@ -18,13 +18,13 @@ use super::databases::from_any_replica;
 use super::increments::Chains;
 use super::records::add_item;
 use super::save::Saver;
-use super::support::{self, cluster_failure, refused, reply, send_bytes};
-use super::{increments, mounted, secrets};
+use super::support::{self, cluster_failure, refused, send_bytes};
+use super::{mounted, secrets};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::handles::{NodeHandles, Replies, blocking};
-use crate::protocol::backup::{BackupAnswer, CreatedDoc};
+use crate::protocol::backup::{CreatedDoc, ExportReply, PartEndDoc};
 use crate::protocol::{Code, Failure};
 
 /// The longest time for which a restore waits to list an application's snapshots.
@@ -34,14 +34,14 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) type Checksums = Vec<(Name, Baseline)>;
 
 /// Where an application's snapshots are.
-pub(super) struct Destination {
+pub(crate) struct Destination {
     settings: Snapshots,
-    location: Location,
+    pub(crate) location: Location,
     passphrase: Option<Passphrase>,
 }
 
 impl Destination {
-    async fn of(view: &View, name: &Name) -> Result<Destination, Failure> {
+    pub(crate) async fn of(view: &View, name: &Name) -> Result<Destination, Failure> {
         let settings = view.app(name).ok_or_else(|| missing(name))?.definition.snapshots.clone();
         let settings = settings.ok_or_else(|| refused(format!(
             "`{name}` has no location for snapshots: add `snapshots.to = \"s3://BUCKET/PREFIX\"` or a \
@@ -79,7 +79,7 @@ impl Destination {
         })
     }
 
-    pub(super) async fn open(&self) -> Result<Repository, Failure> {
+    pub(crate) async fn open(&self) -> Result<Repository, Failure> {
         Repository::open(&self.location, self.passphrase.clone()).await.map_err(failure)
     }
 
@@ -138,7 +138,7 @@ async fn off_runtime<T: Send + 'static>(
 }
 
 /// Converts an error, whose advice is for `quorate backup`.
-pub(super) fn failure(error: quorate_backup::Error) -> Failure {
+pub(crate) fn failure(error: quorate_backup::Error) -> Failure {
     let failure = support::failure(error);
     let message = failure.message.replace("--passphrase-file", "`snapshots.passphrase_file`");
     Failure {
@@ -147,14 +147,14 @@ pub(super) fn failure(error: quorate_backup::Error) -> Failure {
     }
 }
 
-async fn view(handles: &NodeHandles) -> Result<View, Failure> {
+pub(crate) async fn view(handles: &NodeHandles) -> Result<View, Failure> {
     Registry::new(handles.node.cluster())
         .view()
         .await
         .map_err(|error| cluster_failure(handles, &error))
 }
 
-pub(super) async fn create(
+pub(crate) async fn create(
     handles: &NodeHandles,
     name: &Name,
     scheduled: bool,
@@ -202,7 +202,7 @@ async fn contents(
     handles: &NodeHandles,
     view: &View,
     name: &Name,
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<Option<Checksums>, Failure> {
     let (cluster, failed) = (handles.node.cluster(), |error| cluster_failure(handles, &error));
     if is_marked(&cluster, name, Read::Linearizable).await.map_err(failed)? {
@@ -216,7 +216,7 @@ async fn contents(
         created_ms: now_ms(),
         scheduled: false,
     };
-    reply(replies, BackupAnswer::Exporting(origin)).await?;
+    replies.send(origin).await?;
     let (revision, item) =
         cluster.get(Key::App(name.clone()).text(), Read::Linearizable).await.map_err(failed)?;
     let (item, app) = item.zip(view.app(name)).ok_or_else(|| missing(name))?;
@@ -227,8 +227,7 @@ async fn contents(
         add_item(&mut out, key);
     }
     send_bytes(replies, out.into()).await?;
-    reply(replies, BackupAnswer::PartEnd { contents: Contents::Registry { revision }, keys: 0 })
-        .await?;
+    replies.send(PartEndDoc { contents: Contents::Registry { revision }, keys: 0 }).await?;
     let mut checksums = Vec::new();
     for database in app.definition.copy_order().collect::<Vec<_>>() {
         let pages = current(handles, view, (name, database), replies).await?;
@@ -237,11 +236,12 @@ async fn contents(
     Ok(checksums.into_iter().collect())
 }
 
-async fn current(
+/// Streams the current state of a database.
+pub(crate) async fn current(
     handles: &NodeHandles,
     view: &View,
     (app, name): (&Name, &Name),
-    replies: &Replies,
+    replies: &Replies<ExportReply>,
 ) -> Result<Option<Baseline>, Failure> {
     match from_any_replica(handles, view, (app, name), replies).await? {
         Copied::Delivered(baseline) => Ok(baseline),
@@ -250,56 +250,4 @@ async fn current(
             format!("no replica has delivered the database `{name}` of `{app}`: {why}"),
         )),
     }
-}
-
-pub(super) async fn list(
-    handles: &NodeHandles,
-    name: &Name,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    let destination = Destination::of(&view(handles).await?, name).await?;
-    let (location, repository) = (destination.location.to_string(), destination.open().await?);
-    let listing = repository.list().await.map_err(failure)?;
-    let snapshots = increments::describe(&repository, &listing).await?;
-    reply(replies, BackupAnswer::Snapshots { location, snapshots, damaged: listing.damaged }).await
-}
-
-pub(super) async fn export(
-    handles: &NodeHandles,
-    (app, wanted): (&Name, Option<Name>),
-    id: Option<String>,
-    replies: &Replies,
-) -> Result<(), Failure> {
-    let view = view(handles).await?;
-    let definition = &view.app(app).ok_or_else(|| missing(app))?.definition;
-    let is_wanted =
-        |it: &&Name| wanted.as_ref().map_or(!definition.is_archive(it), |wanted| wanted == *it);
-    let [database] = definition.database.keys().filter(is_wanted).collect::<Vec<_>>()[..] else {
-        let all: Vec<&str> = definition.database.keys().map(Name::as_str).collect();
-        return Err(match all.is_empty() {
-            true => refused(format!("`{app}` has no replicated `database`")),
-            false => Failure::new(
-                Code::Usage,
-                format!("choose a database of `{app}` with `--database`: {}", all.join(", ")),
-            ),
-        });
-    };
-    let Some(id) = id else {
-        return current(handles, &view, (app, database), replies).await.map(drop);
-    };
-    let repository = Destination::of(&view, app).await?.open().await?;
-    let manifest = repository
-        .manifest(&repository.resolve(&id).await.map_err(failure)?)
-        .await
-        .map_err(failure)?;
-    let is_it = |it: &Contents| matches!(it, Contents::Database { app: of, name, .. } if of == app.as_str() && name == database.as_str());
-    let part = manifest.parts.iter().find(|part| is_it(&part.contents));
-    let part = part.ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("snapshot {id} has no database `{database}`"))
-    })?;
-    let mut reader = repository.read(part);
-    while let Some(chunk) = reader.next().await.map_err(failure)? {
-        send_bytes(replies, chunk).await?;
-    }
-    Ok(())
 }

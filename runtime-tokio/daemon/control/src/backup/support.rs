@@ -12,9 +12,9 @@ use quorate_runtime_tokio::node::read::Keys;
 use crate::backup_state::Backups;
 use crate::failures::node_failure;
 pub(super) use crate::handles::blocking;
-use crate::handles::{NodeHandles, Replies, send};
-use crate::protocol::backup::BackupAnswer;
-use crate::protocol::{Code, Failure, Reply};
+use crate::handles::{NodeHandles, Replies};
+use crate::protocol::backup::{ExportReply, ProgressDoc};
+use crate::protocol::{Code, Failure};
 use crate::refusals;
 use crate::token::is_reserved;
 
@@ -49,19 +49,18 @@ pub(super) fn cluster_failure(handles: &NodeHandles, error: &ClusterError) -> Fa
     refusals::failure(handles.node.id(), "the registry", None, error)
 }
 
-pub(super) fn backups(handles: &NodeHandles) -> Result<&Backups, Failure> {
+pub(crate) fn backups(handles: &NodeHandles) -> Result<&Backups, Failure> {
     let message =
         "backups cover the whole node and require it to be running: start it with `quorate up`";
     handles.backups.as_ref().ok_or_else(|| Failure::new(Code::Unreachable, message))
 }
 
-pub(super) async fn reply(replies: &Replies, answer: BackupAnswer) -> Result<(), Failure> {
-    send(replies, Reply::Backup(answer)).await
-}
-
-pub(super) async fn send_bytes(replies: &Replies, mut bytes: Bytes) -> Result<(), Failure> {
+pub(crate) async fn send_bytes(
+    replies: &Replies<ExportReply>,
+    mut bytes: Bytes,
+) -> Result<(), Failure> {
     while !bytes.is_empty() {
-        send(replies, Reply::piece(bytes.split_to(bytes.len().min(PIECE_BYTES)))).await?;
+        replies.send_piece(bytes.split_to(bytes.len().min(PIECE_BYTES))).await?;
     }
     Ok(())
 }
@@ -81,12 +80,12 @@ pub(super) async fn has_user_keys(node: &Node) -> Result<bool, Failure> {
 pub(super) struct Source<'a> {
     pub(super) repository: Repository,
     pub(super) manifest: Manifest,
-    pub(super) replies: &'a Replies,
+    pub(super) replies: &'a Replies<ProgressDoc>,
 }
 
 impl Source<'_> {
     pub(super) async fn progress(&self, label: &str, done: u64, total: u64) -> Result<(), Failure> {
-        reply(self.replies, BackupAnswer::Progress { label: label.to_owned(), done, total }).await
+        self.replies.send(ProgressDoc { label: label.to_owned(), done, total }).await
     }
 
     /// Reads a whole part into memory.

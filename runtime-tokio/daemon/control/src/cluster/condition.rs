@@ -11,7 +11,7 @@ use quorate_units::format_millis_exact;
 use crate::handles::NodeHandles;
 use crate::peer_reports::ask_leader;
 use crate::protocol::CheckDoc;
-use crate::protocol::cluster::{ClusterDoc, TimingDoc};
+use crate::protocol::cluster::{ClusterDoc, ConsensusDoc, TimingDoc};
 
 /// The longest random delay that a voter adds to its election timeout, in microseconds.
 const STAGGER_US: u64 = 120_000;
@@ -27,7 +27,7 @@ pub(super) const NOT_REPLAYED: &str = "this node has had no leader since it star
     show the registry, the applications or the services yet. They are on its disk: start the other voters";
 
 /// Adds the repairs and the timing to a status.
-pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
+pub(crate) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
     let Condition { election_timeout_us, heartbeat_us, round_trip_us, .. } = *condition;
     doc.timing = Some(TimingDoc { election_timeout_us, heartbeat_us, round_trip_us });
     doc.applied = Some(condition.applied_index);
@@ -39,10 +39,10 @@ pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
 }
 
 /// Marks the members that only the leader knows to be stranded.
-pub(super) async fn add_leaders_view(doc: &mut ClusterDoc, handles: &NodeHandles) {
+pub(crate) async fn add_leaders_view(doc: &mut ClusterDoc, handles: &NodeHandles) {
     let mut stranded = ask_leader(handles).await.unwrap_or_default();
-    if doc.health == "whole" && !stranded.is_empty() {
-        "degraded".clone_into(&mut doc.health);
+    if doc.health == ConsensusDoc::Whole && !stranded.is_empty() {
+        doc.health = ConsensusDoc::Degraded;
     }
     for member in &mut doc.members {
         member.stranded = member.stranded.take().or(stranded.remove(&member.node));

@@ -2,20 +2,18 @@
 
 use quorate_runtime_tokio::node::cluster::{Cluster, ExternalStatus, Refusal};
 
-use crate::protocol::cluster::ClusterRequest;
 use crate::protocol::ranges::ExternalDoc;
 use crate::protocol::{CheckDoc, Failure};
 use crate::refusals::SEE_STATUS;
 
-/// Refuses the requests that need Quorate's own consensus log.
-pub(super) fn admit(cluster: &Cluster, request: &ClusterRequest) -> Result<(), Failure> {
-    if !cluster.is_external() {
-        return Ok(());
-    }
-    let Err(instead) = request.external_support() else { return Ok(()) };
-    let message = format!("this node's registry is in etcd, so {instead}");
-    Err(Failure::refused(message).with("reason", "external_registry"))
-}
+// These complete the refusals of requests that need Quorate's own consensus log.
+pub(crate) const NO_MEMBERS: &str = "there is no cluster to create or to add a node to. Every node \
+                                     with the same setting `registry` takes part";
+pub(crate) const USE_ETCD: &str = "etcd's own tools manage its members, history and limits";
+pub(crate) const NO_RANGES: &str =
+    "ranges are not available. Use `reg list`, `reg txn` and `reg watch`";
+pub(crate) const NO_NESTING: &str = "nested transactions are not available";
+pub(crate) const NO_IMPORTS: &str = "imports and chosen lease ids are not available";
 
 /// Adds the reason to a failure that etcd has caused.
 pub(super) fn explain(cluster: &Cluster, failure: Failure) -> Failure {

@@ -11,7 +11,7 @@ use quorate_runtime_tokio::node::cluster::{
 };
 
 use crate::handles::NodeHandles;
-use crate::protocol::cluster::{Answer, ReadDoc};
+use crate::protocol::cluster::ReadDoc;
 use crate::protocol::{CheckDoc, Failure};
 use crate::token::is_reserved;
 
@@ -96,12 +96,12 @@ pub(crate) fn first_item(mark: Mark, revision: u64) -> Item {
     }
 }
 
-/// Records a step of the import `id`, or refuses it.
-pub(super) async fn advance(
+/// Records a step of the import `id`, or refuses it. Returns the revision of its mark before that step.
+pub(crate) async fn advance(
     cluster: &Cluster,
     (id, step): (u64, Step),
     failed: impl Fn(ClusterError) -> Failure,
-) -> Result<Answer, Failure> {
+) -> Result<u64, Failure> {
     let items = items(cluster, Read::Linearizable).await.map_err(&failed)?;
     let state = of_items(&items);
     let next = incomplete::advance(state, id, step);
@@ -114,7 +114,7 @@ pub(super) async fn advance(
         None => cluster.delete(Mark::KEY, options).await.map(drop),
     };
     match written {
-        Ok(()) => Ok(Answer::Done { revision }),
+        Ok(()) => Ok(revision),
         Err(ClusterError::Refused(Error::Refused(Refusal::StaleRevision { .. }))) => {
             Err(Failure::refused(incomplete::Refusal::Superseded.to_string()))
         }

@@ -10,7 +10,7 @@ use crate::protocol::{CheckDoc, Failure};
 const CHECK: &str = "level";
 
 /// Returns the error for adding a node that does not support the cluster's feature level.
-pub(super) fn too_old(node: NodeId) -> Failure {
+pub(crate) fn too_old(node: NodeId) -> Failure {
     let message = format!(
         "{} runs a version that does not support the cluster's feature level: upgrade that node, then add it",
         node.short()

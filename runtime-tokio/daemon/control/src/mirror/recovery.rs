@@ -64,7 +64,7 @@ pub(crate) async fn serve(handles: &NodeHandles) {
 
 /// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
 /// Returns whether the store is yet to come from the mirror.
-pub(super) async fn rejoin(
+pub(crate) async fn rejoin(
     handles: &NodeHandles,
     mirror: NodeId,
     address: &str,

@@ -1,89 +1,22 @@
-//! Chooses the secondary stores that a mirror keeps, and reports on them, on blobs and on the bucket.
+//! Reports on the stores and blobs that mirrors keep, and on the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_bulk::lines::size;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
-use quorate_core::mirror::{Mirror as Machine, Selection, Side};
+use quorate_core::mirror::{Mirror as Machine, Side};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::mirror::{BlobStatus, Mirror};
 use quorate_runtime_tokio::node::stores::{FIRST, Stores};
 
-use super::verdict_name;
 use crate::handles::NodeHandles;
 use crate::ids::full_id;
-use crate::protocol::mirror::{BucketDoc, MirroredBlobsDoc, MirroredStoreDoc, SideDoc};
+use crate::protocol::mirror::{
+    AuditResult, BucketDoc, MirroredBlobsDoc, MirroredStoreDoc, SideDoc,
+};
 use crate::protocol::{CheckDoc, Failure};
-use quorate_bulk::lines::size;
-
-/// Resolves the stores of `mirror use`. Returns `None` if the command names none.
-pub(super) fn selection(
-    handles: &NodeHandles,
-    named: &[String],
-    all: bool,
-) -> Result<Option<Selection>, Failure> {
-    let kept = handles.stores.as_ref().map_or_default(Stores::kept);
-    let mut selection = Selection { all, named: BTreeMap::new() };
-    for text in named.iter().map(|text| text.trim()).filter(|text| *text != FIRST) {
-        let (name, priority) =
-            text.split_once('=').map_or((text, None), |(name, it)| (name, Some(it)));
-        let priority = priority
-            .map(str::parse)
-            .transpose()
-            .ok()
-            .filter(|_| name != FIRST)
-            .ok_or_else(|| {
-                let message = format!(
-                    "`{text}`: a priority is between 0 and 255, and that of `{FIRST}` is --priority"
-                );
-                Failure::usage(message)
-            })?;
-        let store = kept.iter().find(|store| store.declared.name == name).ok_or_else(|| {
-            let message =
-                format!("there is no store `{name}` on this node: `quorate store list` lists them");
-            Failure::not_found(message)
-        })?;
-        selection.named.insert(store.declared.founding.store(), priority);
-    }
-    Ok((all || !named.is_empty()).then_some(selection))
-}
-
-/// Returns the stores that the mirror `id` is to keep if `mirror use` names none: those that it keeps
-/// already, or all if it is new or only inherited.
-pub(super) async fn default_selection(mirror: &Mirror, id: NodeId) -> Result<Selection, Failure> {
-    let earlier = move |machine: &Machine| {
-        let mut chosen = machine.sides().filter(|side| !side.is_inherited);
-        let is_used = chosen.any(|side| side.using.mirror == id && !side.using.leaving);
-        is_used.then(|| machine.selection(&id))
-    };
-    let all = Selection { all: true, named: BTreeMap::new() };
-    Ok(mirror.look(earlier).await?.unwrap_or(all))
-}
-
-/// Fails if a mirror could read anything in the main store, or in those of `selection`.
-pub(super) async fn check_encrypted(
-    handles: &NodeHandles,
-    selection: &Selection,
-) -> Result<(), Failure> {
-    let mut stores = vec![(FIRST.to_owned(), handles.node.clone())];
-    for kept in handles.stores.as_ref().map_or_default(Stores::kept) {
-        if selection.contains(&kept.declared.founding.store()) {
-            let name = kept.declared.name;
-            let opened = kept.opened.map_err(|why| {
-                Failure::refused(format!(
-                    "cannot check that the store `{name}` is encrypted: {why}"
-                ))
-            })?;
-            stores.push((name, opened.node));
-        }
-    }
-
-    for (name, node) in stores {
-        check_store(Some(&name), &node).await?;
-    }
-    Ok(())
-}
 
 /// Fails if a mirror could read anything in the store of `node`. It has no `name` if the command
 /// addresses it.
@@ -105,23 +38,6 @@ pub(crate) async fn check_store(name: Option<&str>, node: &Node) -> Result<(), F
         ),
     };
     Err(Failure::refused(message))
-}
-
-/// Names each existing store that `selection` includes. That records the consent to its plaintext.
-pub(super) fn allow_plaintext(handles: &NodeHandles, selection: &mut Selection) {
-    for kept in handles.stores.as_ref().map_or_default(Stores::kept) {
-        let store = kept.declared.founding.store();
-        if selection.contains(&store) {
-            selection.named.entry(store).or_default();
-        }
-    }
-}
-
-/// Returns the IDs of the open stores that `selection` includes.
-pub(super) fn selected(handles: &NodeHandles, selection: &Selection) -> Vec<Hash> {
-    let kept = handles.stores.as_ref().map_or_default(Stores::kept);
-    let open = kept.iter().filter(|store| store.opened.is_ok());
-    open.map(|store| store.declared.founding.store()).filter(|it| selection.contains(it)).collect()
 }
 
 /// Returns the mirrors that should have the secondary store of `node`: those that are connected to it,
@@ -207,9 +123,7 @@ pub(super) async fn annotate(
                 .or(lost)
                 .or(withheld)
                 .or_else(|| is_full.then(|| "full: entries are missing".to_owned())),
-            audit: side
-                .and_then(|side| side.verdict)
-                .map(|verdict| verdict_name(verdict).to_owned()),
+            audit: side.and_then(|side| side.verdict).map(AuditResult::from),
             blobs: blobs(store),
         });
     }
@@ -221,7 +135,7 @@ fn blobs_doc(status: &BlobStatus) -> MirroredBlobsDoc {
     MirroredBlobsDoc { listed, stored, bytes, full: is_full && stored < listed }
 }
 
-pub(super) fn bucket(mirror: &Mirror) -> Option<BucketDoc> {
+pub(crate) fn bucket(mirror: &Mirror) -> Option<BucketDoc> {
     mirror.bucket().map(|it| BucketDoc {
         location: it.location,
         behind: it.behind,
@@ -232,8 +146,7 @@ pub(super) fn bucket(mirror: &Mirror) -> Option<BucketDoc> {
 }
 
 /// Describes in a few words how many blobs a mirror has.
-#[must_use]
-pub fn describe_blobs(
+pub(crate) fn describe_blobs(
     MirroredBlobsDoc { listed, stored, bytes, full }: MirroredBlobsDoc,
 ) -> String {
     let why = if full { "; the quota is too small for the others" } else { "" };
@@ -241,8 +154,7 @@ pub fn describe_blobs(
 }
 
 /// Describes the state of a mirror's bucket in a few words.
-#[must_use]
-pub fn describe_bucket(bucket: &BucketDoc) -> String {
+pub(crate) fn describe_bucket(bucket: &BucketDoc) -> String {
     let state = match (&bucket.error, bucket.behind) {
         (Some(error), _) => format!("failing, so new data is only on this disk: {error}"),
         (None, 0) => "up to date".to_owned(),
@@ -298,13 +210,12 @@ pub(crate) async fn stalled(
 pub(crate) fn examine(mirror: &Mirror, used: &[SideDoc]) -> Vec<CheckDoc> {
     let mut checks = Vec::new();
     for side in used.iter().filter(|side| !side.leaving) {
-        let main = (FIRST, None, side.audit.as_deref(), side.blobs);
-        let others = side
-            .stores
-            .iter()
-            .map(|it| (&it.name[..], it.problem.clone(), it.audit.as_deref(), it.blobs));
+        let main = (FIRST, None, side.audit, side.blobs);
+        let others =
+            side.stores.iter().map(|it| (&it.name[..], it.problem.clone(), it.audit, it.blobs));
         for (name, problem, audit, blobs) in [main].into_iter().chain(others) {
-            let failed = (audit == Some("failed")).then(|| "failed the last audit".to_owned());
+            let failed =
+                (audit == Some(AuditResult::Failed)).then(|| "failed the last audit".to_owned());
             let problem = problem.or(failed).or(blobs.filter(|it| it.full).map(describe_blobs));
             let finding =
                 problem.map(|problem| format!("{:.10}, store {name}: {problem}", side.mirror));

@@ -1,13 +1,11 @@
-//! Control protocol requests and replies for applications and the nodes that run them.
+//! The documents about applications and the nodes that run them.
 
 mod node;
 mod reply;
-mod request;
+mod states;
 mod status;
 
-pub use node::{NodeChange, NodeDoc};
-pub use reply::{AppAnswer, OwnerDoc, RestoreDoc, TransferDoc};
-pub use request::AppRequest;
-pub use status::{
-    AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, LossDoc, RingDoc, ShareDoc, StopDoc, StopState,
-};
+pub use node::{NodeDoc, Restriction};
+pub use reply::{AppUsageDoc, DoneDoc, Outcome, RestoreDoc, SaidDoc};
+pub use states::{AppMode, AppState, CopyState, StopState, UpdateState};
+pub use status::{AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, LossDoc, RingDoc, ShareDoc, StopDoc};

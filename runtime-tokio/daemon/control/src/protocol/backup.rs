@@ -1,69 +1,10 @@
-//! Requests and replies about backups.
+//! The options and documents of backups.
 
 use quorate_backup::{Contents, Manifest, Origin};
-use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::properties::{Properties, change, read};
-use super::tagged::tagged;
-
-/// A request about backups.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-#[non_exhaustive]
-pub enum BackupRequest {
-    /// Streams the contents of a backup. The caller stores them, using its own permissions and
-    /// credentials.
-    Export,
-    /// Like `Export`, with the values of the secrets. The caller must encrypt the backup.
-    ExportWithSecrets,
-    /// Records a complete backup that the caller has stored, for `status` and the metrics.
-    Record(LastBackupDoc),
-    /// Returns the backup schedule and the latest backup.
-    Status,
-    /// Runs the scheduled backup now.
-    Run,
-    /// Checks that the node can accept a restore, before the backup is transferred.
-    CheckRestore { scope: RestoreScope, origin: Origin },
-    /// Ties a temporary file or directory of the data directory to this connection, and replies once.
-    /// A file is unlinked, and `Restore` still finds it by its name.
-    Hold { file: String },
-    /// Restores from an unencrypted single-file backup with this name in the data directory.
-    Restore { file: String, options: RestoreOptions },
-    /// Takes a snapshot of an application now, at the location in its definition.
-    CreateSnapshot { app: Name },
-    /// Lists an application's snapshots.
-    ListSnapshots { app: Name },
-    /// Streams a database as one part: from the snapshot `id`, or else from an in-sync replica.
-    ExportDatabase { app: Name, database: Option<Name>, id: Option<String> },
-}
-
-impl BackupRequest {
-    #[deny(clippy::wildcard_enum_match_arm)]
-    pub(super) fn properties(&self) -> Properties<'_> {
-        match self {
-            Self::Status
-            | Self::CheckRestore { .. }
-            | Self::Hold { .. }
-            | Self::ListSnapshots { .. } => read(),
-            Self::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
-            Self::ExportDatabase { app, .. } => read().audited("export database", app.as_str()),
-            // An export changes nothing, but is audited because it discloses all data.
-            Self::Export | Self::ExportWithSecrets => read().audited("export backup", ""),
-            Self::Record(_) => change(),
-            Self::Run => change().audited("run scheduled backup", ""),
-            Self::Restore { options, .. } => change().audited(
-                "restore backup",
-                &match &options.scope {
-                    RestoreScope::All => String::new(),
-                    RestoreScope::Store { into, .. } => format!("store {into}"),
-                    RestoreScope::App { name } => format!("application {name}"),
-                },
-            ),
-        }
-    }
-}
+use super::{Document, Tags, one_of};
 
 /// What to restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,34 +34,94 @@ pub struct RestoreOptions {
     pub min_revision: u64,
 }
 
-tagged! { "answer", JsonSchema
-    /// A reply about backups.
-    #[non_exhaustive]
-    pub enum BackupAnswer {
-        /// The first reply of an export.
+one_of! {
+    /// What an export sends between the bytes of its parts.
+    pub enum ExportReply {
+        /// The first reply of a backup.
         Exporting(Origin),
-        /// The start of a part, whose bytes follow as pieces. An earlier part that has not ended is
-        /// discarded.
-        PartStart { label: String, bytes: Option<u64> },
-        PartEnd { contents: Contents, keys: u64 },
-        /// Something could not be exported, so the backup is incomplete.
-        Missing { what: String },
-        Note { text: String },
-        Progress { label: String, done: u64, total: u64 },
-        /// The restore would replace existing data.
-        Overwrites { what: String },
-        Status(BackupStatusDoc),
-        Created(Box<CreatedDoc>),
-        /// An application's snapshots, oldest first, and the ids of those that cannot be read.
-        Snapshots { location: String, snapshots: Vec<BackupDoc>, damaged: Vec<String> },
-        /// The restore has finished. `todo` lists the steps left for the operator, and `left_out` what
-        /// was not restored.
-        Restored {
-            todo: Vec<String>,
-            #[serde(default)]
-            left_out: Vec<String>,
-        },
+        PartStart(PartStartDoc),
+        PartEnd(PartEndDoc),
+        Missing(MissingDoc),
+        Note(NoteDoc),
     }
+}
+
+impl Document for Origin {
+    const TAGS: Tags<'static> = Tags::answer("backup", "exporting");
+}
+
+/// The start of a part, whose bytes follow as pieces. An earlier part that has not ended is
+/// discarded.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupPartStart")]
+pub struct PartStartDoc {
+    pub label: String,
+    pub bytes: Option<u64>,
+}
+
+impl Document for PartStartDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "part_start");
+}
+
+/// The end of a part.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupPartEnd")]
+pub struct PartEndDoc {
+    pub contents: Contents,
+    pub keys: u64,
+}
+
+impl Document for PartEndDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "part_end");
+}
+
+/// Something could not be exported, so the backup is incomplete.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupGap")]
+pub struct MissingDoc {
+    pub what: String,
+}
+
+impl Document for MissingDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "missing");
+}
+
+/// A remark that is stored with the backup.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupNote")]
+pub struct NoteDoc {
+    pub text: String,
+}
+
+impl Document for NoteDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "note");
+}
+
+/// How far a step of a restore has come.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupRestoreProgress")]
+pub struct ProgressDoc {
+    pub label: String,
+    pub done: u64,
+    pub total: u64,
+}
+
+impl Document for ProgressDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "progress");
+}
+
+/// The restore has finished. `todo` lists the steps left for the operator, and `left_out` what
+/// was not restored.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RestoredBackup")]
+pub struct RestoredDoc {
+    pub todo: Vec<String>,
+    #[serde(default)]
+    pub left_out: Vec<String>,
+}
+
+impl Document for RestoredDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "restored");
 }
 
 /// A summary of one backup.
@@ -223,6 +224,10 @@ pub struct CreatedDoc {
     pub retention_error: Option<String>,
 }
 
+impl Document for CreatedDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "created");
+}
+
 /// The latest complete backup of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LastBackupDoc {
@@ -256,4 +261,8 @@ pub struct BackupStatusDoc {
     pub failures: u64,
     /// Whether scheduled backups are encrypted.
     pub encrypted: bool,
+}
+
+impl Document for BackupStatusDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "status");
 }

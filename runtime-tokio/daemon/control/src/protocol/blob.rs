@@ -1,7 +1,9 @@
 //! Encodes bytes in JSON: as a string if they are valid UTF-8, and in hexadecimal otherwise.
 
 use std::borrow::Cow;
+use std::ffi::OsString;
 use std::fmt;
+use std::os::unix::ffi::OsStringExt;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -16,6 +18,13 @@ pub struct Blob(pub Vec<u8>);
 impl From<&[u8]> for Blob {
     fn from(bytes: &[u8]) -> Blob {
         Blob(bytes.to_vec())
+    }
+}
+
+/// Lets a command take any bytes as an argument.
+impl From<OsString> for Blob {
+    fn from(text: OsString) -> Blob {
+        Blob(text.into_vec())
     }
 }
 

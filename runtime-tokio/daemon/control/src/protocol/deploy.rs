@@ -7,9 +7,11 @@ use quorate_core::apps::definition::jobs::Run;
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{Kind, Phase};
 use quorate_core::apps::stack::health::State;
-use quorate_core::apps::stack::plan::Answers;
+use quorate_core::apps::stack::plan::{Answers, Question};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::{Document, Failure, Tags};
 
 /// What a deploy of a Compose project has besides its definition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,6 +34,24 @@ impl StackUpload {
     #[must_use]
     pub fn new(project: quorate_secrets::Value) -> StackUpload {
         StackUpload { project, answers: Answers::default(), is_named: false, takes_over: None }
+    }
+}
+
+impl Failure {
+    /// Returns the refusal of a deploy that needs answers.
+    #[must_use]
+    pub fn of_questions(all: &[Question]) -> Failure {
+        let message = format!("nothing was deployed, because {}", Question::refusal(all));
+        Failure::refused(message).with("questions", serde_json::json!(all))
+    }
+
+    /// Returns the questions behind such a refusal.
+    #[must_use]
+    pub fn questions(&self) -> Vec<Question> {
+        self.detail
+            .get("questions")
+            .and_then(|it| serde_json::from_value(it.clone()).ok())
+            .unwrap_or_default()
     }
 }
 
@@ -123,6 +143,25 @@ pub struct DeployDoc {
     pub urls: Vec<String>,
 }
 
+impl DeployDoc {
+    /// Returns its phase, in words.
+    #[must_use]
+    pub fn outcome(&self) -> &'static str {
+        match self.phase {
+            Phase::Fetching => "fetching",
+            Phase::Starting => "starting",
+            Phase::RollingBack => "rolling back",
+            Phase::Ready => "ready",
+            Phase::Failed => "failed",
+            _ => "replaced",
+        }
+    }
+}
+
+impl Document for DeployDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "deploy");
+}
+
 /// Why a version has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -139,14 +178,37 @@ pub struct PlanDoc {
     /// The application's name.
     pub name: String,
     pub changes: Vec<SettingDoc>,
-    /// How the version takes over: `start`, `overlap`, `rolling`, `restart`, `replace` (a stack's
-    /// other services keep running), `keep` (the program keeps running) or `none` (it is running already).
-    pub method: String,
+    pub method: MethodDoc,
     /// A stack's services whose settings or images change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
     /// Warnings about the change.
     pub notes: Vec<String>,
+}
+
+impl Document for PlanDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "plan");
+}
+
+/// How a version takes over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "DeployMethod")]
+pub enum MethodDoc {
+    /// No version is running.
+    Start,
+    /// It starts beside the previous version.
+    Overlap,
+    /// The instances restart in turn.
+    Rolling,
+    /// The previous version stops first.
+    Restart,
+    /// A stack's changed services are replaced, and the others keep running.
+    Replace,
+    /// The program keeps running.
+    Keep,
+    /// It is running already.
+    None,
 }
 
 /// A setting that a deploy adds, changes or removes.

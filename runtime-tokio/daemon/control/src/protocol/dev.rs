@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::properties::{Properties, change, read};
-
 /// A request to the supervisor of `quorate dev`. Most name one of its nodes.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "action", content = "node", rename_all = "snake_case", deny_unknown_fields)]
@@ -25,21 +23,6 @@ pub enum DevRequest {
 }
 
 impl DevRequest {
-    #[deny(clippy::wildcard_enum_match_arm)]
-    pub(super) fn properties(&self) -> Properties<'_> {
-        let action = match self {
-            Self::Status => return read(),
-            Self::Kill(_) => "kill node",
-            Self::Start(_) => "start node",
-            Self::Pause(_) => "pause node",
-            Self::Resume(_) => "resume node",
-            Self::Partition(_) => "partition node",
-            Self::Heal => "heal nodes",
-            Self::Stop => "stop nodes",
-        };
-        change().audited(action, self.node().unwrap_or_default())
-    }
-
     /// Returns the node that the request names.
     #[must_use]
     pub fn node(&self) -> Option<&str> {
@@ -59,10 +42,32 @@ impl DevRequest {
 #[non_exhaustive]
 pub struct DevNodeDoc {
     pub name: String,
-    /// `running`, `paused`, `partitioned` or `stopped`.
-    pub state: String,
+    pub state: DevNodeState,
     pub pid: Option<u32>,
     pub listens: String,
     pub http: String,
     pub data: PathBuf,
+}
+
+/// The fault that a node of `quorate dev` has, if any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DevNodeState {
+    Running,
+    Paused,
+    Partitioned,
+    #[default]
+    Stopped,
+}
+
+impl DevNodeState {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            DevNodeState::Running => "running",
+            DevNodeState::Paused => "paused",
+            DevNodeState::Partitioned => "partitioned",
+            DevNodeState::Stopped => "stopped",
+        }
+    }
 }

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::app::{AppState, Restriction};
+
 /// The result of one check of `quorate doctor`: passed, passed with a warning, or failed.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CheckDoc {
@@ -94,19 +96,6 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    /// `membership` is the node's state in the store, and `connection` that of its connection if it has had one.
-    #[must_use]
-    pub fn of(membership: &str, connection: Option<&str>, is_large_mesh: bool) -> NodeState {
-        match (membership, connection) {
-            ("removed", _) => NodeState::Removed,
-            ("forked", _) => NodeState::Forked,
-            ("revoked", _) => NodeState::Revoked,
-            (_, Some("open")) => NodeState::Up,
-            (_, None) if is_large_mesh => NodeState::Unknown,
-            _ => NodeState::Unreachable,
-        }
-    }
-
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -145,13 +134,11 @@ pub struct NodeHealthDoc {
     pub node: String,
     pub name: Option<String>,
     pub state: NodeState,
-    /// `leader`, `voter`, `witness`, `learner` or `mirror`.
-    pub role: Option<String>,
+    pub role: Option<NodeRole>,
     pub address: Option<String>,
     pub round_trip_us: Option<u64>,
     pub clock_offset_ms: Option<i64>,
-    /// `cordoned`, `draining` or `drained`.
-    pub restriction: Option<String>,
+    pub restriction: Option<Restriction>,
     pub labels: Vec<String>,
     /// The applications that run there. Empty while the cluster has no leader.
     pub apps: Vec<String>,
@@ -159,6 +146,30 @@ pub struct NodeHealthDoc {
     pub remarks: Vec<String>,
     /// Absent unless the node was asked, and has answered.
     pub resources: Option<ResourcesDoc>,
+}
+
+/// A node's part in the cluster, or else in the mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeRole {
+    Leader,
+    Voter,
+    Witness,
+    Learner,
+    Mirror,
+}
+
+impl NodeRole {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            NodeRole::Leader => "leader",
+            NodeRole::Voter => "voter",
+            NodeRole::Witness => "witness",
+            NodeRole::Learner => "learner",
+            NodeRole::Mirror => "mirror",
+        }
+    }
 }
 
 /// What a node's process uses, and what its disk has left.
@@ -184,7 +195,7 @@ pub struct QuorumDoc {
 pub struct AppHealthDoc {
     pub name: String,
     /// As in `quorate app status`, or `unknown` while the cluster has no leader.
-    pub state: String,
+    pub state: AppState,
     pub ready: u64,
     pub wanted: u64,
     /// The nodes on which an instance is ready.

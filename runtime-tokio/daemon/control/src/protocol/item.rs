@@ -70,13 +70,22 @@ impl From<ValueDoc> for Value {
     }
 }
 
+/// The type of a store key's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ValueKind {
+    Register,
+    Counter,
+    Set,
+}
+
 /// A store key and its current value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ItemDoc {
     pub key: Blob,
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: ValueKind,
     pub value: ValueDoc,
     pub conflict: bool,
 }
@@ -84,12 +93,38 @@ pub struct ItemDoc {
 impl From<Item> for ItemDoc {
     fn from(item: Item) -> ItemDoc {
         let (kind, value) = match item.value {
-            Value::Register(value) => ("register", ValueDoc::Register(Blob(value.into()))),
-            Value::Counter(value) => ("counter", ValueDoc::Counter(value)),
-            Value::Set(members) => ("set", ValueDoc::Set(members.into_iter().map(Blob).collect())),
+            Value::Register(value) => (ValueKind::Register, ValueDoc::Register(Blob(value.into()))),
+            Value::Counter(value) => (ValueKind::Counter, ValueDoc::Counter(value)),
+            Value::Set(members) => {
+                (ValueKind::Set, ValueDoc::Set(members.into_iter().map(Blob).collect()))
+            }
         };
         let (key, conflict) = (Blob(item.key), item.conflict);
-        ItemDoc { key, kind: kind.into(), value, conflict }
+        ItemDoc { key, kind, value, conflict }
+    }
+}
+
+/// What a write has done to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteKind {
+    Put,
+    Delete,
+    Add,
+    SetAdd,
+    SetRemove,
+}
+
+impl WriteKind {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            WriteKind::Put => "put",
+            WriteKind::Delete => "delete",
+            WriteKind::Add => "add",
+            WriteKind::SetAdd => "set_add",
+            WriteKind::SetRemove => "set_remove",
+        }
     }
 }
 
@@ -101,7 +136,7 @@ pub struct VersionDoc {
     pub hash: String,
     /// The time of the write, in milliseconds since the Unix epoch on the author's clock.
     pub written_ms: u64,
-    pub change: String,
+    pub change: WriteKind,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<ValueDoc>,
     pub head: bool,
@@ -111,12 +146,16 @@ pub struct VersionDoc {
 impl From<Version> for VersionDoc {
     fn from(version: Version) -> VersionDoc {
         let (change, value) = match version.change {
-            VersionChange::Put(value) => ("put", Some(ValueDoc::Register(Blob(value.to_vec())))),
-            VersionChange::Delete => ("delete", None),
-            VersionChange::Add(delta) => ("add", Some(ValueDoc::Counter(delta))),
-            VersionChange::SetAdd(member) => ("set_add", Some(ValueDoc::Register(Blob(member)))),
+            VersionChange::Put(value) => {
+                (WriteKind::Put, Some(ValueDoc::Register(Blob(value.to_vec()))))
+            }
+            VersionChange::Delete => (WriteKind::Delete, None),
+            VersionChange::Add(delta) => (WriteKind::Add, Some(ValueDoc::Counter(delta))),
+            VersionChange::SetAdd(member) => {
+                (WriteKind::SetAdd, Some(ValueDoc::Register(Blob(member))))
+            }
             VersionChange::SetRemove(member) => {
-                ("set_remove", Some(ValueDoc::Register(Blob(member))))
+                (WriteKind::SetRemove, Some(ValueDoc::Register(Blob(member))))
             }
         };
         VersionDoc {
@@ -124,7 +163,7 @@ impl From<Version> for VersionDoc {
             seq: version.seq,
             hash: version.hash.to_string(),
             written_ms: version.written.0,
-            change: change.into(),
+            change,
             value,
             head: version.head,
             counts: version.counts,

@@ -1,5 +1,6 @@
-//! Control protocol requests and replies for the registry's ranges, history and limits.
+//! The parts of requests and replies about the registry's ranges, history and limits.
 
+use clap::ValueEnum;
 use quorate_core::registry::kv;
 use quorate_runtime_tokio::node::cluster::Usage;
 use schemars::JsonSchema;
@@ -80,7 +81,9 @@ impl TryFrom<SelectDoc> for kv::Select {
 }
 
 /// The attribute by which keys are sorted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, ValueEnum,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum SortDoc {
     #[default]

@@ -1,107 +1,18 @@
-//! Control protocol requests and replies for rollouts.
+//! The rollout status of a node.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use quorate_core::quorum::nostr::Event;
-use quorate_core::quorum::{Maintainers, Succession};
+use quorate_core::quorum::signal::Action;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use super::properties::{Properties, change, read};
-use super::tagged::tagged;
-
-/// A request about rollouts.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum RolloutRequest {
-    /// Returns the rollout status. With `version`, also returns the nodes' reports for that
-    /// version.
-    Status {
-        version: Option<String>,
-    },
-    /// Returns the rollout status, then streams rollout events.
-    Watch,
-    /// Returns the certificate of `version`, or of the release that currently has a signature
-    /// quorum.
-    Certificate {
-        version: Option<String>,
-    },
-    /// Returns the current maintainers.
-    Maintainers,
-    /// Adopts a new set of maintainers.
-    Adopt {
-        succession: Box<Succession>,
-    },
-    Hold,
-    Resume,
-    /// Retries a release that failed on this node: `version`, or else the most recently finished
-    /// one.
-    Retry {
-        version: Option<String>,
-    },
-    /// Marks a node as away, so that no wave waits for it, or clears that mark.
-    Away {
-        node: String,
-        away: bool,
-    },
-}
-
-impl RolloutRequest {
-    #[deny(clippy::wildcard_enum_match_arm)]
-    pub(super) fn properties(&self) -> Properties<'_> {
-        match self {
-            Self::Status { .. } | Self::Watch | Self::Certificate { .. } | Self::Maintainers => {
-                read()
-            }
-            Self::Adopt { .. } => change().audited("adopt maintainers", ""),
-            Self::Hold => change().audited("hold rollouts", ""),
-            Self::Resume => change().audited("resume rollouts", ""),
-            Self::Retry { version } => {
-                change().audited("retry rollout", version.as_deref().unwrap_or_default())
-            }
-            Self::Away { node, away: true } => change().audited("note as away", node),
-            Self::Away { node, away: false } => change().audited("note as back", node),
-        }
-    }
-}
-
-tagged! { "answer", JsonSchema
-    /// A reply about rollouts.
-    pub enum RolloutAnswer {
-        Standing(Box<RolloutDoc>),
-        Report(ReportDoc),
-        Happened(HappenedDoc),
-        Certificate {
-            signals: Vec<Event>,
-        },
-        Maintainers {
-            network: String,
-            current: Box<Maintainers>,
-        },
-        /// Whether rollouts are now paused on this node.
-        Held {
-            held: bool,
-        },
-        /// The release will run again when this node's wave is due.
-        Retried {
-            proposal: String,
-            version: String,
-        },
-        Away {
-            node: String,
-            away: bool,
-        },
-    }
-}
 
 /// The rollout status of a node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutDoc {
     pub network: String,
     pub node: String,
-    /// The current stage: `waiting`, `fetching`, `fetched`, `running` or `putting_back` (restoring
-    /// the previous release).
-    pub stage: String,
+    pub stage: RolloutStage,
     pub held: bool,
     /// Whether the transports may still be delivering their backlog of votes. No release starts
     /// until they finish.
@@ -131,6 +42,46 @@ pub struct RolloutDoc {
     pub relays: Vec<serde_json::Value>,
 }
 
+/// What a node is doing about a release. `putting_back` means restoring the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RolloutStage {
+    Waiting,
+    Fetching,
+    Fetched,
+    Running,
+    PuttingBack,
+}
+
+impl fmt::Display for RolloutStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// What a release does: switch to another version, or also restart from a new genesis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReleaseAction {
+    Upgrade,
+    Reboot,
+}
+
+impl From<Action> for ReleaseAction {
+    fn from(action: Action) -> ReleaseAction {
+        match action {
+            Action::Upgrade => ReleaseAction::Upgrade,
+            Action::Reboot => ReleaseAction::Reboot,
+        }
+    }
+}
+
+impl fmt::Display for ReleaseAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
 /// A release that ran on this node earlier and has not been rolled back.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FallbackDoc {
@@ -150,7 +101,7 @@ pub struct MaintainerDoc {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct VoteDoc {
     pub proposal: String,
-    pub action: String,
+    pub action: ReleaseAction,
     pub version: String,
     /// The time of signing, in seconds since the Unix epoch on the maintainer's clock.
     pub signed_s: u64,
@@ -161,7 +112,7 @@ pub struct VoteDoc {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ProposalDoc {
     pub proposal: String,
-    pub action: String,
+    pub action: ReleaseAction,
     pub version: String,
     pub hash: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,12 +145,18 @@ pub struct ProposalDoc {
     pub reports: u64,
 }
 
+impl ProposalDoc {
+    /// Returns whether the release has run successfully on this node.
+    #[must_use]
+    pub fn has_succeeded(&self) -> bool {
+        self.outcome.as_ref().is_some_and(|run| run.outcome == RunOutcome::Success)
+    }
+}
+
 /// The outcome of a release on this node, or its state while it runs or is being reverted.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OutcomeDoc {
-    /// The outcome: `running`, `success`, `not_fetched`, `wrong_hash`, `not_started`, `failed`,
-    /// `timed_out`, `unknown`, `quarantined`, `too_late` or `interrupted`.
-    pub outcome: String,
+    pub outcome: RunOutcome,
     pub reason: String,
     /// The time of the outcome, in seconds since the Unix epoch.
     pub at_s: u64,
@@ -207,6 +164,30 @@ pub struct OutcomeDoc {
     pub is_back: bool,
     /// The path of the file with the command's output.
     pub output: Option<String>,
+}
+
+/// How a release has ended on a node, unless it is still `running`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ReleaseOutcome")]
+pub enum RunOutcome {
+    Running,
+    Success,
+    NotFetched,
+    WrongHash,
+    NotStarted,
+    Failed,
+    TimedOut,
+    Unknown,
+    Quarantined,
+    TooLate,
+    Interrupted,
+}
+
+impl fmt::Display for RunOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// This node's wave, and the number of successes that this node has verified in each wave.
@@ -218,37 +199,7 @@ pub struct WaveDoc {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ConflictDoc {
-    pub action: String,
+    pub action: ReleaseAction,
     pub version: String,
     pub proposals: Vec<String>,
-}
-
-/// A node's report on a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct ReportDoc {
-    pub node: String,
-    pub proposal: String,
-    pub version: String,
-    pub action: String,
-    pub status: String,
-    pub error: Option<String>,
-    /// The time of the report, in seconds since the Unix epoch on the reporting node's clock.
-    pub at_s: u64,
-}
-
-/// A rollout event.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct HappenedDoc {
-    /// The kind of event: `signal`, `quorum`, `conflict`, `fetching`, `running`, `putting_back`,
-    /// `is_back`, `ended`, `halted`, `stands_still`, `frozen`, `thawed`, `maintainers`, `held`,
-    /// `resumed` or `lagged`.
-    pub event: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub proposal: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub maintainer: Option<String>,
-    /// A human-readable description of the event.
-    pub text: String,
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::health::{HealthDoc, NodeState};
 use super::store::SealingDoc;
 
 /// A node's state.
@@ -16,13 +17,13 @@ pub struct StatusDoc {
     pub running: bool,
     /// The verdict, and the state of the nodes and applications, if this node is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub health: Option<super::health::HealthDoc>,
+    pub health: Option<HealthDoc>,
     pub listens: Option<String>,
     pub address: Option<String>,
     pub store: Option<String>,
     pub founder: Option<String>,
     pub sealing: Option<SealingDoc>,
-    pub standing: String,
+    pub standing: Membership,
     pub writable: bool,
     /// The reason why the store refuses writes, if it does.
     #[serde(default)]
@@ -180,9 +181,37 @@ pub struct LongValuesDoc {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MemberDoc {
     pub node: String,
-    pub state: String,
+    pub state: Membership,
     pub invited_by: String,
     pub entries: u64,
+}
+
+/// A node's standing in a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Membership {
+    Active,
+    Removed,
+    Forked,
+    Mirror,
+    Revoked,
+    /// Only a node reports this, about itself.
+    #[serde(rename = "not a member yet")]
+    NotYet,
+}
+
+impl Membership {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Membership::Active => "active",
+            Membership::Removed => "removed",
+            Membership::Forked => "forked",
+            Membership::Mirror => "mirror",
+            Membership::Revoked => "revoked",
+            Membership::NotYet => "not a member yet",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -207,7 +236,7 @@ pub struct OrphansDoc {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PeerDoc {
     pub node: String,
-    pub state: String,
+    pub state: ConnectionState,
     pub address: Option<String>,
     pub rtt_us: Option<u64>,
     pub clock_offset_ms: Option<i64>,
@@ -257,6 +286,30 @@ impl PeerDoc {
             _ => format!("{what} ({times} times)"),
         });
         brings.into_iter().chain(gets).chain(offences).chain(self.error.clone()).collect()
+    }
+}
+
+/// The state of the connection to a peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ConnectionState {
+    Open,
+    /// It is open, but the peer does not answer.
+    Silent,
+    /// The handshake is not complete.
+    Greeting,
+    #[default]
+    Away,
+}
+
+impl ConnectionState {
+    /// Returns the state of a member with this connection.
+    #[must_use]
+    pub fn node_state(self) -> NodeState {
+        match self {
+            Self::Open => NodeState::Up,
+            Self::Silent | Self::Greeting | Self::Away => NodeState::Unreachable,
+        }
     }
 }
 

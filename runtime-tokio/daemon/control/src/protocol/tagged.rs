@@ -18,7 +18,7 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::{Map, Value};
 
 /// All tag names, outermost first. One JSON object may have several tags.
-const TAGS: [&str; 7] = ["request", "reply", "answer", "event", "store", "snapshot", "names"];
+const TAGS: [&str; 2] = ["reply", "event"];
 
 /// Defines an internally tagged enum whose deserializer expects the tag first. `, JsonSchema` after
 /// the tag derives that too.
@@ -30,7 +30,7 @@ macro_rules! tagged {
         pub enum $name { $($variants)* }
 
         impl<'de> serde::Deserialize<'de> for $name {
-            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> std::result::Result<$name, D::Error> {
                 type Read = $name;
 
                 /// An externally tagged copy of the enum, which serde can deserialize without
@@ -55,6 +55,30 @@ pub(crate) fn read<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<T> {
         write_tags_first(&mut document, &mut ordered)?;
         serde_json::from_slice(&ordered)
     })
+}
+
+/// Returns the value of an object's field `tag`, and the object without that field.
+pub(crate) fn split_tag(object: &[u8], tag: &'static str) -> serde_json::Result<(String, Vec<u8>)> {
+    if let Some(split) = split_leading_tag(object, tag) {
+        return Ok(split);
+    }
+
+    // Someone else has written it, with spaces or in another order.
+    let mut fields: Map<String, Value> = serde_json::from_slice(object)?;
+    let name = fields.remove(tag).ok_or_else(|| serde_json::Error::missing_field(tag))?;
+    Ok((serde_json::from_value(name)?, serde_json::to_vec(&fields)?))
+}
+
+fn split_leading_tag(object: &[u8], tag: &str) -> Option<(String, Vec<u8>)> {
+    let rest = object.strip_prefix(b"{\"")?.strip_prefix(tag.as_bytes())?.strip_prefix(b"\":\"")?;
+    let length = rest.iter().position(|byte| !byte.is_ascii_lowercase() && *byte != b'_')?;
+    let (name, rest) = rest.split_at(length);
+
+    let fields = match rest {
+        [b'"', b',', fields @ ..] | [b'"', fields @ ..] => fields,
+        _ => return None,
+    };
+    Some((String::from_utf8(name.to_vec()).ok()?, [b"{", fields].concat()))
 }
 
 fn write_tags_first(value: &mut Value, out: &mut Vec<u8>) -> serde_json::Result<()> {
@@ -187,55 +211,14 @@ impl<'de, A: MapAccess<'de>> VariantAccess<'de> for Fields<A> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-    use crate::protocol::cluster::{Answer, ChangeDoc};
-    use crate::protocol::store::StoreRequest;
-    use crate::protocol::{Reply, Request};
-
-    #[test]
-    fn tags_are_read_at_any_position_and_nesting() {
-        let line = json!({ "ask": { "dry_run": true, "store": "prune" }, "request": "store" });
-        let request = read(line.to_string().as_bytes()).unwrap();
-        assert!(matches!(
-            request,
-            Request::Store { ask: StoreRequest::Prune { dry_run: true, .. } }
-        ));
-
-        let deleted = ChangeDoc::Deleted { revision: 7, key: b"k"[..].into() };
-        let reply = Reply::Cluster(Answer::Change(deleted.clone()));
-        let line =
-            r#"{"reply":"cluster","answer":"change","event":"deleted","revision":7,"key":"k"}"#;
-        assert_eq!(serde_json::to_string(&reply).unwrap(), line);
-        let sorted = serde_json::from_str::<Value>(line).unwrap().to_string();
-        for line in [line, &sorted] {
-            let read = read(line.as_bytes()).unwrap();
-            assert!(matches!(read, Reply::Cluster(Answer::Change(change)) if change == deleted));
-        }
-    }
 
     #[test]
     fn reordering_tags_changes_nothing_else() {
-        let text = r#"{"b":[],"a":{},"c":[1,{"x":null,"reply":"y"}],"request":"r"}"#;
+        let text = r#"{"b":[],"a":{},"c":[1,{"a":null,"event":"y"}],"reply":"r"}"#;
         let (mut document, mut ordered) = (serde_json::from_str(text).unwrap(), Vec::new());
         write_tags_first(&mut document, &mut ordered).unwrap();
         let ordered = String::from_utf8(ordered).unwrap();
-        assert_eq!(ordered, r#"{"request":"r","a":{},"b":[],"c":[1,{"reply":"y","x":null}]}"#);
-    }
-
-    #[test]
-    fn errors_name_the_problem() {
-        for (line, why) in [
-            (r#"{"request":"explode"}"#, "unknown variant `explode`"),
-            (r#"{"key":"k"}"#, "missing field `request`"),
-            (r#"{"request":"get"}"#, "missing field `key`"),
-            (r#"{"request":"get","key":"k","kee":1}"#, "unknown field `kee`"),
-            (r#"["get"]"#, "an object that begins with `request`"),
-        ] {
-            let error = read::<Request>(line.as_bytes()).unwrap_err().to_string();
-            assert!(error.contains(why), "{line}: {error}");
-        }
-        assert!(matches!(read(br#"{"reply":"end","since":9}"#).unwrap(), Reply::End));
+        assert_eq!(ordered, r#"{"reply":"r","a":{},"b":[],"c":[1,{"event":"y","a":null}]}"#);
     }
 }

@@ -1,4 +1,4 @@
-//! Control protocol requests and replies for access tokens.
+//! The permissions of an access token.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,82 +10,6 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use super::properties::{Properties, change, read, store_write};
-use super::tagged::tagged;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum TokenRequest {
-    Create {
-        name: String,
-        /// The key prefix that the token is restricted to.
-        prefix: Blob,
-        read_only: bool,
-        #[serde(default, skip_serializing_if = "Not::not")]
-        write_only: bool,
-        #[serde(default, skip_serializing_if = "Not::not")]
-        admin: bool,
-        lifetime_ms: Option<u64>,
-        rate: Option<Rate>,
-    },
-    List,
-    /// Revokes a token, given either its id or the whole token.
-    Revoke {
-        id: String,
-    },
-    /// Returns the owner's token, after replacing it if asked to.
-    Owner {
-        replace: bool,
-    },
-    /// Creates a code that the console exchanges for `token`, or else for the owner's rights.
-    SignIn {
-        token: Option<String>,
-    },
-}
-
-impl TokenRequest {
-    #[deny(clippy::wildcard_enum_match_arm)]
-    pub(super) fn properties(&self) -> Properties<'_> {
-        match self {
-            Self::List => read(),
-            Self::Owner { replace: false } | Self::SignIn { .. } => read().online(),
-            Self::Owner { replace: true } => change().online().audited("replace token", "owner"),
-            // The handler writes the audit line itself, so that the line can include the new token's
-            // id.
-            Self::Create { .. } => store_write(),
-            Self::Revoke { id } => {
-                // The caller may have given the whole token.
-                let id = id.trim_start_matches("qrt_").split('_').next().unwrap_or_default();
-                store_write().audited("revoke token", id)
-            }
-        }
-    }
-}
-
-tagged! { "answer", JsonSchema
-    pub enum TokenAnswer {
-        /// A token was created. This is the only time that the token itself is revealed.
-        Created {
-            id: String,
-            name: String,
-            token: String,
-            expires_ms: Option<u64>,
-        },
-        Listed(TokenDoc),
-        Revoked {
-            id: String,
-            name: String,
-        },
-        Owner {
-            token: String,
-        },
-        /// The node's URL on its own machine, and a code that signs in once.
-        SignIn {
-            url: String,
-            code: String,
-        },
-    }
-}
 
 /// The permissions of an access token, in the form in which they are stored. Unknown fields are
 /// rejected: a newer field may restrict the token, so an older node must refuse the token rather

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
+use quorate_control::operations::node::{Doctor, Peers};
 use quorate_control::protocol::app::AppDoc;
 use quorate_control::protocol::cluster::HolderDoc;
-use quorate_control::protocol::{Blob, CheckDoc, Failure, PeerDoc, Reply, Request};
+use quorate_control::protocol::{Blob, CheckDoc, Failure, PeerDoc, Reply};
 use quorate_control::report::Overview;
 use quorate_core::apps::placement::timeline::Move;
 use quorate_core::registry::Reply as RegistryReply;
@@ -78,14 +79,12 @@ struct ConsoleConflicts {
 }
 
 pub(crate) async fn read(api: ApiState, caller: Caller) -> Result<Json<ConsoleStatus>, Problem> {
-    let check = |reply| if let Reply::Check(it) = reply { Some(it) } else { None };
-    let peer = |reply| if let Reply::Peer(it) = reply { Some(*it) } else { None };
-    let checks = api.run_request(Request::Doctor { trust_disk: false }).await?;
-    let peers = api.run_request(Request::Peers).await?;
+    let checks = api.run_request(Doctor { trust_disk: false }.into()).await?;
+    let peers = api.run_request(Peers.into()).await?;
     let overview = Overview::read(&api.handles).await;
     Ok(Json(ConsoleStatus {
-        checks: checks.into_iter().filter_map(check).collect(),
-        peers: peers.into_iter().filter_map(peer).collect(),
+        checks: checks.into_iter().filter_map(Reply::take).collect(),
+        peers: peers.into_iter().filter_map(Reply::take).collect(),
         is_current: overview.is_current,
         apps: apps(&overview),
         app_count: overview.apps.len(),
@@ -97,9 +96,7 @@ pub(crate) async fn read(api: ApiState, caller: Caller) -> Result<Json<ConsoleSt
 
 fn apps(overview: &Overview) -> Vec<ConsoleApp> {
     let mut all = Vec::from_iter(&overview.apps);
-    let is_well = |app: &AppDoc| {
-        app.warnings.is_empty() && ["ready", "stopped", "elsewhere"].contains(&app.state.as_str())
-    };
+    let is_well = |app: &AppDoc| app.warnings.is_empty() && app.state.is_settled();
     all.sort_by_key(|(app, _)| (!app.needs_attention(), is_well(app)));
     let listed = all.into_iter().take(MAX_APPS).map(|(app, totals)| ConsoleApp {
         app: AppDoc { moves: Vec::new(), ..app.clone() },

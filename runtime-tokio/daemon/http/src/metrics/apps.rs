@@ -1,8 +1,8 @@
 //! The metrics of applications, their databases, their nodes and their zones. Every cluster member
 //! exports the whole cluster's, so they remain available when a node dies.
 
-use quorate_control::protocol::app::{AppDoc, InstanceDoc, NodeDoc};
-use quorate_control::protocol::zone::ZoneDoc;
+use quorate_control::protocol::app::{AppDoc, AppState, InstanceDoc, NodeDoc, UpdateState};
+use quorate_control::protocol::zone::{ZoneDoc, ZoneState};
 use quorate_control::report::Overview;
 use quorate_core::apps::definition::jobs::Outcome;
 use quorate_core::apps::placement::timeline::{Move, MoveKind, Totals};
@@ -16,20 +16,6 @@ use quorate_control::exposition::Exposition;
 
 /// A metric's name, its help text, and the function that reads it.
 type Metric<T, V> = (&'static str, &'static str, fn(&T) -> V);
-
-const STATES: [&str; 11] = [
-    "ready",
-    "partly",
-    "starting",
-    "waiting",
-    "failing",
-    "failed",
-    "unplaced",
-    "stopping",
-    "stopped",
-    "elsewhere",
-    "unknown",
-];
 
 const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
     ("quorate_app_instances_ready", "Instances that are ready", |app| Some(app.ready as f64)),
@@ -74,12 +60,12 @@ const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
         app.deployment.deploy.as_ref().map(|it| f64::from(it.failure.is_some()))
     }),
     ("quorate_app_update_on_trial", "Whether a new version is on trial", |app| {
-        Some(f64::from(app.update.as_deref() == Some("trial")))
+        Some(f64::from(app.update == Some(UpdateState::Trial)))
     }),
     (
         "quorate_app_update_rolled_back",
         "Whether the last update failed and was rolled back",
-        |app| Some(f64::from(app.update.as_deref() == Some("rolled_back"))),
+        |app| Some(f64::from(app.update == Some(UpdateState::RolledBack))),
     ),
     (
         "quorate_app_last_failover_time_seconds",
@@ -124,7 +110,7 @@ const OF_NODES: &[Metric<NodeDoc, usize>] = &[
 ];
 const OF_ZONES: &[Metric<ZoneDoc, Option<f64>>] = &[
     ("quorate_zone_primary", "Whether this is the application's primary zone", |it| {
-        Some(f64::from(it.state == "owns"))
+        Some(f64::from(it.state == ZoneState::Owns))
     }),
     ("quorate_zone_epoch", "A number that increases with each change of primary zone", |it| {
         Some(it.epoch as f64)
@@ -178,8 +164,11 @@ fn applications(out: &mut Exposition, overview: &Overview) {
     let apps = || overview.apps.iter().map(|(app, _)| app);
     out.gauge("quorate_app_state", "Whether the application is in this state");
     for app in apps() {
-        for state in STATES {
-            out.sample(&[("app", &app.name), ("state", state)], u8::from(app.state == state));
+        for state in AppState::ALL {
+            out.sample(
+                &[("app", &app.name), ("state", state.as_str())],
+                u8::from(app.state == state),
+            );
         }
     }
     for (name, help, read) in OF_APPS {
@@ -325,5 +314,5 @@ fn last_failover(app: &AppDoc) -> Option<&Move> {
 }
 
 fn is_standby(zone: &ZoneDoc) -> bool {
-    matches!(zone.state.as_str(), "follows" | "wants" | "elected")
+    matches!(zone.state, ZoneState::Follows | ZoneState::Wants | ZoneState::Elected)
 }

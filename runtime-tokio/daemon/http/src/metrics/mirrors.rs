@@ -1,11 +1,9 @@
 //! The metrics of a mirror, and of the mirrors that host this node's store.
 
-use quorate_control::protocol::mirror::{
-    BucketDoc, GoneDoc, MirrorAnswer, MirrorDoc, MirrorRequest, SideDoc,
-};
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::operations::mirror::{GoneDoc, HeldDoc, List, MirrorDoc, Status};
+use quorate_control::protocol::Reply;
+use quorate_control::protocol::mirror::{AuditResult, BucketDoc, EvictionReason, SideDoc};
 use quorate_core::mirror::Mirror;
-use quorate_core::mirror::accounting::Reason;
 
 use crate::ApiState;
 use quorate_control::exposition::Exposition;
@@ -43,7 +41,7 @@ fn stores<'a>(out: &mut Exposition, sides: impl Iterator<Item = &'a SideDoc> + C
         let failing = side
             .stores
             .iter()
-            .filter(|it| it.problem.is_some() || it.audit.as_deref() == Some("failed"));
+            .filter(|it| it.problem.is_some() || it.audit == Some(AuditResult::Failed));
         out.sample(&[("peer", &side.mirror)], failing.count());
     }
 }
@@ -64,12 +62,8 @@ fn bucket(out: &mut Exposition, bucket: Option<&BucketDoc>) {
 }
 
 pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
-    let used =
-        state.run_request(Request::Mirror { ask: MirrorRequest::List }).await.unwrap_or_default();
-    let sides = used.iter().filter_map(|reply| match reply {
-        Reply::Mirror(MirrorAnswer::Side(side)) => Some((&side.mirror, &**side)),
-        _ => None,
-    });
+    let used = state.run_request(List.into()).await.unwrap_or_default();
+    let sides = used.iter().filter_map(Reply::get::<SideDoc>).map(|side| (&side.mirror, side));
     let sides: Vec<_> = sides.collect();
     out.gauge("quorate_mirror_connected", "Whether a mirror of this store is connected");
     out.each("peer", &sides, |side| u8::from(side.linked));
@@ -77,13 +71,11 @@ pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
     out.each("peer", &sides, |side| side.entries.unwrap_or(0));
     stores(out, sides.iter().map(|(_, side)| *side));
     out.counter("quorate_mirror_audit_failures_total", "Audits that the mirror has failed");
-    out.each("peer", &sides, |side| side.audits.get("failed").copied().unwrap_or(0));
-    let status = Request::Mirror { ask: MirrorRequest::Status { owner: None, store: None } };
-    let status = state.run_request(status).await.unwrap_or_default();
-    let totals = status.iter().find_map(|reply| match reply {
-        Reply::Mirror(MirrorAnswer::Status(totals)) => Some(&**totals),
-        _ => None,
-    });
+    out.each("peer", &sides, |side| side.audits.get(&AuditResult::Failed).copied().unwrap_or(0));
+
+    let status = Status { owner: None, store: None };
+    let status = state.run_request(status.into()).await.unwrap_or_default();
+    let totals = status.iter().find_map(Reply::get::<MirrorDoc>);
     for (name, help, read) in GAUGES {
         out.gauge(name, help);
         out.optional(totals.map(read));
@@ -100,10 +92,15 @@ pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
     out.counter("quorate_mirror_collections_total", "Garbage collections that evicted a store");
     out.optional(hosting.as_ref().map(|(_, collections)| collections));
     // Every reason starts at zero, so that `increase` sees its first eviction.
-    let reasons = [Reason::Deleted, Reason::Unleased, Reason::OverQuota, Reason::Operator];
-    let evicted = reasons.iter().map(ToString::to_string).filter_map(|reason| {
-        let gone = totals?.gone.get(&reason).copied();
-        Some((reason, gone.unwrap_or(GoneDoc { stores: 0, bytes: 0 })))
+    let reasons = [
+        EvictionReason::Deleted,
+        EvictionReason::Unleased,
+        EvictionReason::OverQuota,
+        EvictionReason::Operator,
+    ];
+    let evicted = reasons.iter().filter_map(|reason| {
+        let gone = totals?.gone.get(reason).copied();
+        Some((reason.to_string(), gone.unwrap_or(GoneDoc { stores: 0, bytes: 0 })))
     });
     out.counter("quorate_mirror_evictions_total", "Stores that this mirror has deleted, by reason");
     for (reason, gone) in evicted.clone() {
@@ -116,7 +113,7 @@ pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
 }
 
 fn is_raised(reply: &Reply) -> bool {
-    let Reply::Mirror(MirrorAnswer::Store(store)) = reply else { return false };
+    let Some(store) = reply.get::<HeldDoc>() else { return false };
     store.leases.iter().any(|lease| lease.raised_priority.is_some())
 }
 

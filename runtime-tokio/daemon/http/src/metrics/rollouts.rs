@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_control::protocol::rollout::{RolloutAnswer, RolloutDoc, RolloutRequest};
-use quorate_control::protocol::{Reply, Request};
+use quorate_control::operations::rollout::Status;
+use quorate_control::protocol::Reply;
+use quorate_control::protocol::rollout::RolloutDoc;
 use quorate_core::quorum::Quorum;
 
 use crate::ApiState;
@@ -33,22 +34,19 @@ const GAUGES: &[Gauge] = &[
 ];
 
 pub(super) async fn export(out: &mut Exposition, state: &ApiState) {
-    let request = Request::Rollout { ask: RolloutRequest::Status { version: None } };
-    let status = match state.run_request(request).await.unwrap_or_default().pop() {
-        Some(Reply::Rollout(RolloutAnswer::Standing(status))) => Some(status),
-        _ => None,
-    };
+    let mut replies = state.run_request(Status { version: None }.into()).await.unwrap_or_default();
+    let status: Option<RolloutDoc> = replies.pop().and_then(Reply::take);
     for (name, help, read) in GAUGES {
         out.gauge(name, help);
-        out.optional(status.as_ref().map(|status| read(status)));
+        out.optional(status.as_ref().map(read));
     }
-    let mut outcomes = BTreeMap::<&str, u64>::new();
+    let mut outcomes = BTreeMap::<String, u64>::new();
     for done in status.iter().flat_map(|it| &it.proposals).filter_map(|it| it.outcome.as_ref()) {
-        *outcomes.entry(&done.outcome).or_default() += 1;
+        *outcomes.entry(done.outcome.to_string()).or_default() += 1;
     }
     out.gauge("quorate_rollout_actions", "Known releases that this node has run, by outcome");
     for (outcome, count) in outcomes {
-        out.sample(&[("reason", outcome)], count);
+        out.sample(&[("reason", &outcome)], count);
     }
     out.counter("quorate_rollout_quorum_checks_total", "Times that the votes were counted");
     if let Some(rollout) = &state.handles.rollout

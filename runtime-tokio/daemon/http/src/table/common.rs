@@ -21,6 +21,3 @@ pub(super) const LAST_EVENT_ID: (&str, &str) =
     ("Last-Event-ID", "The id of the last event received; resumes the watch after it");
 pub(super) const UNCHANGED: (&str, &str) =
     ("304", "The value still has the ETag in `If-None-Match`");
-
-/// Timeout of the cluster requests that a command makes, in milliseconds.
-pub(super) const TIMEOUT_MS: u64 = 10_000;

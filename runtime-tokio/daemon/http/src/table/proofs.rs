@@ -1,27 +1,16 @@
-//! The routes of signed roots and proofs. Reading them needs access to the whole store, because a
+//! The routes of proofs. Reading them needs access to the whole store, because a
 //! proof of absence reveals the name of another key.
 
-use quorate_control::protocol::Request;
-use quorate_control::protocol::proof::{ProofDoc, RootDoc};
+use quorate_control::operations::store::ProofDoc;
 
 use super::common::KEY;
-use crate::operation::Permission::{Owner, ReadAll};
-use crate::operation::{Operation, get, post};
+use crate::operation::Permission::ReadAll;
+use crate::operation::{Operation, get};
 use crate::proofs;
 use crate::routing::erased;
 use crate::schemas::of;
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    get("/v1/stores/main/root", "getRoot", ReadAll)
-        .summary("Get the store's signed Merkle root")
-        .sends(|_| Ok(Request::Root { publish: false }))
-        .returns(of::<RootDoc>)
-        .cli(&["proof root"]),
-    post("/v1/stores/main/root", "publishRoot", Owner)
-        .summary("Publish this node's signature on the root, so that other nodes add it to proofs")
-        .sends(|_| Ok(Request::Root { publish: true }))
-        .returns(of::<RootDoc>)
-        .cli(&["proof publish"]),
     get("/v1/stores/main/proofs/{*key}", "proveKey", ReadAll)
         .summary("Get a proof of a key's value or of its absence")
         .handler(|| erased(proofs::key))

@@ -1,6 +1,9 @@
 //! The routes of the cluster's registry: keys, transactions, leases and locks.
 
-use quorate_control::protocol::cluster::{Answer, KeyDoc, TxnDoc};
+use quorate_control::operations::registry::{
+    DeletedDoc, DoneDoc, GrantedDoc, HeldDoc, NameDoc, RenewedDoc, TxnResultDoc, WrittenDoc,
+};
+use quorate_control::protocol::cluster::{KeyDoc, TxnDoc};
 
 use super::common::{KEY, LAST_EVENT_ID, LIST_QUERY, UNCHANGED, WATCH_QUERY};
 use crate::operation::Permission::{Read, Write};
@@ -51,7 +54,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             ("If-None-Match", "`*`: write only if the key does not exist"),
         ])
         .takes_bytes()
-        .returns(|it| it.variant::<Answer>("written"))
+        .returns(of::<WrittenDoc>)
         .cli(&["reg put"]),
     get("/v1/registry/keys/{*key}", "getRegistryKey", Read)
         .summary("Get the value of a registry key; the ETag is its revision")
@@ -69,7 +72,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .by_query("/v1/registry/key", KEY)
         .query(&[FENCE])
         .headers(&[("If-Match", "Delete only if the key is at this revision")])
-        .returns(|it| it.variant::<Answer>("deleted"))
+        .returns(of::<DeletedDoc>)
         .cli(&["reg delete"]),
     get("/v1/registry/keys", "listRegistryKeys", Read)
         .summary("List registry keys in key order, one page at a time")
@@ -86,38 +89,38 @@ pub(super) const OPERATIONS: &[Operation] = &[
                  "then": [{ "put": { "key": "a", "value": "1" } }],
                  "otherwise": [{ "get": { "key": "a" } }] }"#,
         )
-        .returns(|it| it.variant::<Answer>("txn"))
+        .returns(of::<TxnResultDoc>)
         .cli(&["reg cas", "reg txn"]),
     post("/v1/registry/leases", "grantLease", Write)
         .summary("Grant a new lease")
         .handler(|| erased(locks::grant))
         .accepts(of::<locks::Grant>)
         .example(r#"{ "ttl_ms": 10000 }"#)
-        .returns(|it| it.variant::<Answer>("granted"))
+        .returns(of::<GrantedDoc>)
         .cli(&["reg lease grant"]),
     post("/v1/registry/leases/{lease}", "keepLeaseAlive", Write)
         .summary("Renew a lease for its full TTL")
         .handler(|| erased(locks::keep_alive))
-        .returns(|it| it.variant::<Answer>("renewed"))
+        .returns(of::<RenewedDoc>)
         .cli(&["reg lease keep-alive"])
         .routine(),
     delete("/v1/registry/leases/{lease}", "revokeLease", Write)
         .summary("Revoke a lease, deleting its keys and releasing its locks")
         .handler(|| erased(locks::revoke))
-        .returns(|it| it.variant::<Answer>("done"))
+        .returns(of::<DoneDoc>)
         .cli(&["reg lease revoke"]),
     get("/v1/registry/names/{*name}", "holder", Read)
         .summary("Get the holder of a lock or election, and the number of waiting candidates")
         .handler(|| erased(locks::holder))
         .by_query("/v1/registry/name", NAME)
-        .returns(|it| it.variant::<Answer>("name")),
+        .returns(of::<NameDoc>),
     post("/v1/registry/names/{*name}", "campaign", Write)
         .summary("Wait to acquire a lock, and return the fencing token")
         .handler(|| erased(locks::campaign))
         .by_query("/v1/registry/name", NAME)
         .accepts(of::<locks::Campaign>)
         .example(r#"{ "lease": 42, "priority": 0, "value": "", "wait_ms": 30000 }"#)
-        .returns(|it| it.variant::<Answer>("held"))
+        .returns(of::<HeldDoc>)
         .cli(&["leader", "lock"]),
     delete("/v1/registry/names/{*name}", "resign", Write)
         .summary("Release a lock, or stop waiting for it")
@@ -127,7 +130,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             ("token", "The holder's fencing token, to release the lock"),
             ("lease", "A waiting candidate's lease, to leave the queue"),
         ])
-        .returns(|it| it.variant::<Answer>("done")),
+        .returns(of::<DoneDoc>),
     get("/v1/registry/watch", "watchRegistry", Read)
         .summary("Stream the current registry keys, then every change; event ids are revisions")
         .handler(|| erased(revisions::watch))

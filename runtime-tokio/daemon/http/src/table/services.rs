@@ -1,7 +1,7 @@
 //! The routes of service discovery, proxied calls and events.
 
-use quorate_control::protocol::event::EventAnswer;
-use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceRequest};
+use quorate_control::operations::event::PublishedDoc;
+use quorate_control::operations::service::{DoneDoc, InstanceDoc};
 use quorate_core::apps::service::Registration;
 use serde_json::json;
 
@@ -27,22 +27,17 @@ const fn call_operation(method: &'static str, id: &'static str) -> Operation {
 }
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    get("/v1/services", "listServices", ReadAll)
-        .summary("List all services")
-        .lists_in("services", |_| Ok(services::request(ServiceRequest::List)))
-        .returns(|it| it.variant::<ServiceAnswer>("listed"))
-        .cli(&["service list"]),
     get("/v1/services/instances", "searchInstances", ReadAll)
         .summary("Search the instances of all services by tag or metadata")
         .handler(|| erased(services::search))
         .query(ALL)
-        .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
+        .returns(|it| object([("instances", list(of::<InstanceDoc>(it)))]))
         .cli(&["service find"]),
     get("/v1/services/{service}/instances", "findInstances", ReadAll)
         .summary("List the instances of a service, with their addresses and health")
         .handler(|| erased(services::find))
         .query(ALL)
-        .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
+        .returns(|it| object([("instances", list(of::<InstanceDoc>(it)))]))
         .cli(&["service find"]),
     put("/v1/services/{service}/instances/{id}", "registerInstance", WriteAll)
         .summary(
@@ -55,12 +50,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
             r#"{ "port": 8080, "tags": ["public"], "meta": { "version": "7" },
                  "check": "tcp:8080" }"#,
         )
-        .returns(|it| it.variant::<ServiceAnswer>("done"))
+        .returns(of::<DoneDoc>)
         .cli(&["service register"]),
     delete("/v1/services/{service}/instances/{id}", "deregisterInstance", WriteAll)
         .summary("Deregister a service instance")
         .handler(|| erased(services::deregister))
-        .returns(|it| it.variant::<ServiceAnswer>("done"))
+        .returns(of::<DoneDoc>)
         .cli(&["service deregister"]),
     get("/v1/services/watch", "watchServices", ReadAll)
         .summary("Stream all service instances, then every change")
@@ -74,8 +69,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .query(SERVICE_FILTERS)
         .returns(|it| {
             list(object([
-                ("targets", list(it.of::<String>())),
-                ("labels", json!({ "type": "object", "additionalProperties": it.of::<String>() })),
+                ("targets", list(of::<String>(it))),
+                ("labels", json!({ "type": "object", "additionalProperties": of::<String>(it) })),
             ]))
         }),
     call_operation("GET", "callGet"),
@@ -88,7 +83,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .handler(|| erased(pubsub::publish))
         .query(&[("app", "The application that publishes the event")])
         .takes_bytes()
-        .returns(|it| it.variant::<EventAnswer>("published"))
+        .returns(of::<PublishedDoc>)
         .cli(&["event publish"]),
     get("/v1/events", "listen", Read)
         .summary("Subscribe to the events published to these subjects from now on")

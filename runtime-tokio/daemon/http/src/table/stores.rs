@@ -1,26 +1,13 @@
-//! The routes of stores and their keys.
+//! The routes of a store's keys.
 
-use quorate_control::protocol::store::{StoreAnswer, StoreDoc, StoreRequest};
-use quorate_control::protocol::{ItemDoc, Request, VersionDoc, WrittenDoc};
-use schemars::JsonSchema;
-use serde::Deserialize;
+use quorate_control::protocol::{ItemDoc, VersionDoc, WrittenDoc};
 
 use super::common::{KEY, LAST_EVENT_ID, LIST_QUERY, UNCHANGED, WATCH_QUERY};
-use crate::operation::Permission::{Owner, Read, ReadAll, Write};
+use crate::operation::Permission::{Read, Write};
 use crate::operation::{BYTES, EVENTS, Operation, delete, get, post, put};
 use crate::routing::erased;
 use crate::schemas::{list, object, of};
 use crate::{changes, crdts, keys, versions};
-
-/// A secondary store.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct NewStore {
-    name: String,
-    /// The nodes that have it; all by default.
-    #[serde(default)]
-    only_for: Vec<String>,
-}
 
 pub(super) const OPERATIONS: &[Operation] = &[
     put("/v1/stores/main/keys/{*key}", "putKey", Write)
@@ -81,14 +68,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         )
         .handler(|| erased(versions::heads))
         .by_query("/v1/stores/main/heads", KEY)
-        .returns(|it| object([("items", list(it.of::<VersionDoc>()))]))
+        .returns(|it| object([("items", list(of::<VersionDoc>(it)))]))
         .cli(&["heads"]),
     get("/v1/stores/main/history/{*key}", "history", Read)
         .summary("List the writes to a key, oldest first")
         .handler(|| erased(versions::history))
         .by_query("/v1/stores/main/history", KEY)
         .query(&[("limit", "Maximum number of writes to return, counting from the latest")])
-        .returns(|it| object([("items", list(it.of::<VersionDoc>()))]))
+        .returns(|it| object([("items", list(of::<VersionDoc>(it)))]))
         .cli(&["history"]),
     post("/v1/stores/main/batch", "batch", Write)
         .summary("Change several keys atomically")
@@ -100,20 +87,6 @@ pub(super) const OPERATIONS: &[Operation] = &[
         )
         .returns(of::<WrittenDoc>)
         .cli(&["batch"]),
-    get("/v1/stores", "listStores", ReadAll)
-        .summary("List the mesh's stores")
-        .lists_in("stores", |_| Ok(Request::Store { ask: StoreRequest::List }))
-        .returns(of::<StoreDoc>)
-        .cli(&["store list"]),
-    post("/v1/stores", "createStore", Owner)
-        .summary("Create a secondary store")
-        .sends(|it| {
-            let NewStore { name, only_for } = it.body()?;
-            Ok(Request::Store { ask: StoreRequest::Create { name, only_for } })
-        })
-        .accepts(of::<NewStore>)
-        .returns(|it| it.variant::<StoreAnswer>("created"))
-        .cli(&["store create"]),
     get("/v1/stores/main/watch", "watchKeys", Read)
         .summary(
             "Stream the current keys, then every change; with `Last-Event-ID`, resume on any node",

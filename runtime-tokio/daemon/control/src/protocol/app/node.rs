@@ -1,9 +1,11 @@
-//! A node that runs applications: its status, and the changes to its scheduling settings.
+//! A node that runs applications: its status and its scheduling settings.
 
 use quorate_core::apps::definition::window::Window;
 use quorate_core::apps::values::Label;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::protocol::{Document, Tags};
 
 /// A node that runs applications.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -32,35 +34,36 @@ pub struct NodeDoc {
 impl NodeDoc {
     /// Returns why the node takes no new instances, if it does not.
     #[must_use]
-    pub fn restriction(&self) -> Option<&'static str> {
+    pub fn restriction(&self) -> Option<Restriction> {
         match self {
-            NodeDoc { draining: true, apps, .. } if apps.is_empty() => Some("drained"),
-            NodeDoc { draining: true, .. } => Some("draining"),
-            NodeDoc { cordoned: true, .. } => Some("cordoned"),
+            NodeDoc { draining: true, apps, .. } if apps.is_empty() => Some(Restriction::Drained),
+            NodeDoc { draining: true, .. } => Some(Restriction::Draining),
+            NodeDoc { cordoned: true, .. } => Some(Restriction::Cordoned),
             _ => None,
         }
     }
 }
 
-/// A change to a node's scheduling settings.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum NodeChange {
-    /// Moves all instances off the node, and places no new ones on it.
-    Drain,
-    /// Places no new instances on the node.
-    Cordon,
-    /// Undoes a cordon or drain, making the node schedulable again.
-    Uncordon,
-    /// Sets the maintenance window, to which optional moves to or from the node are restricted.
-    /// `None` allows them at any time.
-    Window { window: Option<Window> },
-    /// Changes the node's labels and capacity.
-    Label {
-        add: Vec<Label>,
-        /// The keys of the labels to remove.
-        remove: Vec<String>,
-        /// The node's new capacity, or 0 for unlimited.
-        capacity: Option<u32>,
-    },
+impl Document for NodeDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "node");
+}
+
+/// Why a node takes no new instances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Restriction {
+    Cordoned,
+    Draining,
+    Drained,
+}
+
+impl Restriction {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Restriction::Cordoned => "cordoned",
+            Restriction::Draining => "draining",
+            Restriction::Drained => "drained",
+        }
+    }
 }

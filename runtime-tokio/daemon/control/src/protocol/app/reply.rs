@@ -1,149 +1,96 @@
-//! The replies to requests about applications.
+//! The replies that several operations on applications send.
 
-use quorate_core::apps::definition::Definition;
-use quorate_core::apps::deploy::progress::Step;
-use quorate_core::apps::placement::Reason;
+use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::node::NodeDoc;
-use super::status::AppDoc;
-use crate::protocol::Blob;
-use crate::protocol::deploy::{
-    DeployDoc, PlanDoc, ProjectDoc, SecretDoc, ServiceSamples, UsageDoc,
-};
-use crate::protocol::tagged::tagged;
-use crate::protocol::traffic::{AccessDoc, TrafficDoc};
+use crate::protocol::deploy::{ServiceSamples, UsageDoc};
+use crate::protocol::{Blob, Document, Tags};
 
-tagged! { "answer", JsonSchema
-    /// A reply about applications.
-    pub enum AppAnswer {
-        App(Box<AppDoc>),
-        /// One node's placement score, with the reasons for it.
-        Judged {
-            node: String,
-            /// The score, or `None` if the node is not eligible.
-            score: Option<i64>,
-            reasons: Vec<Reason>,
-        },
-        Owner(OwnerDoc),
-        Defined {
-            definition: Box<Definition>,
-        },
-        Said {
-            text: Blob,
-            /// The start time of each line, in milliseconds since the Unix epoch, or 0 if unknown.
-            #[serde(default, skip_serializing_if = "Vec::is_empty")]
-            times_ms: Vec<u64>,
-            /// The node that the output came from.
-            #[serde(default)]
-            node: String,
-            /// An additional note for the user.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            note: Option<String>,
-        },
-        /// A description of what a restore would do.
-        Restores(RestoreDoc),
-        /// The requested change has been made, or has been recorded and will take effect.
-        Done {
-            name: String,
-            /// The outcome: `defined`, `changed`, `unchanged`, `moves`, `restarts`, `stops`,
-            /// `starts`, `restored`, `imported`, `exported`, `written_out`, `service_restarted`, `rolled_back`, `renews`, `forced`, `removed`, or `ending` (removed, but some instances are still
-            /// running).
-            done: String,
-            /// An additional note for the user.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            note: Option<String>,
-        },
-        Node(NodeDoc),
-        Secret(SecretDoc),
-        SecretChanged {
-            name: String,
-            /// The outcome: `set`, `unchanged` or `removed`.
-            done: String,
-            /// An additional note for the user.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            note: Option<String>,
-        },
-        /// What the instance on `node` has used in the last ten minutes, oldest first.
-        Usage {
-            node: String,
-            samples: Vec<UsageDoc>,
-            /// A counter of the commits to its replicated databases and files.
-            commits: Option<u64>,
-            /// Why that is not known.
-            problem: Option<String>,
-            /// The samples of each service of a stack.
-            #[serde(default, skip_serializing_if = "ServiceSamples::is_empty")]
-            services: ServiceSamples,
-        },
-        Traffic(TrafficDoc),
-        /// A request that the ingress of `node` has served.
-        Access {
-            node: String,
-            #[serde(flatten)]
-            entry: Box<AccessDoc>,
-        },
-        /// Some requests that the ingress of `node` has served are not shown.
-        AccessGap {
-            node: String,
-            note: String,
-        },
-        /// A command has started beside the program on `node`.
-        Executing {
-            id: u64,
-            node: String,
-        },
-        /// A piece of that command's output.
-        Output {
-            bytes: Blob,
-            stderr: bool,
-        },
-        /// That command's exit status, as a shell reports it.
-        Exited {
-            status: i32,
-        },
-        Plan(PlanDoc),
-        Project(ProjectDoc),
-        /// A deploy that has just been recorded, or has ended.
-        Deploy(Box<DeployDoc>),
-        /// What a deploy is now waiting for.
-        Progress {
-            number: u64,
-            step: Step,
-            text: String,
-        },
-        /// An application's deploys, newest first.
-        History {
-            name: String,
-            deploys: Vec<DeployDoc>,
-        },
-        /// The moves that a rebalancing has made, or would make.
-        Rebalanced {
-            moves: Vec<TransferDoc>,
-            dry_run: bool,
-        },
+/// The requested change has been made, or has been recorded and will take effect.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AppDone")]
+pub struct DoneDoc {
+    pub name: String,
+    pub done: Outcome,
+    /// An additional note for the user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
+
+impl DoneDoc {
+    pub(crate) fn new(name: &Name, done: Outcome, note: Option<String>) -> DoneDoc {
+        DoneDoc { name: name.to_string(), done, note }
     }
 }
 
-/// One move of a rebalancing.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct TransferDoc {
-    pub name: String,
-    pub from: String,
-    pub to: String,
+impl Document for DoneDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "done");
 }
 
-/// The owner of a key in a ring.
+/// What a request has done to an application. `ending` means removed, with some instances still running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "AppOutcome")]
+pub enum Outcome {
+    Defined,
+    Changed,
+    Unchanged,
+    Ready,
+    Moves,
+    Restarts,
+    Stops,
+    Starts,
+    Restored,
+    Imported,
+    Exported,
+    WrittenOut,
+    ServiceRestarted,
+    RolledBack,
+    Renews,
+    Forced,
+    Removed,
+    Ending,
+}
+
+/// Lines of a program's output.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "PartitionOwner")]
-pub struct OwnerDoc {
-    pub partition: u64,
+#[schemars(rename = "AppLog")]
+pub struct SaidDoc {
+    pub text: Blob,
+    /// The start time of each line, in milliseconds since the Unix epoch, or 0 if unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub times_ms: Vec<u64>,
+    /// The node that the output came from.
+    #[serde(default)]
     pub node: String,
-    /// The owning instance's address, if the program or its definition provides one.
-    pub address: Option<String>,
-    /// The owner's fencing token, greater than that of any previous owner.
-    pub token: u64,
+    /// An additional note for the user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
+
+impl Document for SaidDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "said");
+    const IS_VERBATIM: bool = true;
+}
+
+/// What the instance on `node` has used in the last ten minutes, oldest first.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AppUsage")]
+pub struct AppUsageDoc {
+    pub node: String,
+    pub samples: Vec<UsageDoc>,
+    /// A counter of the commits to its replicated databases and files.
+    pub commits: Option<u64>,
+    /// Why that is not known.
+    pub problem: Option<String>,
+    /// The samples of each service of a stack.
+    #[serde(default, skip_serializing_if = "ServiceSamples::is_empty")]
+    pub services: ServiceSamples,
+}
+
+impl Document for AppUsageDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "usage");
 }
 
 /// A description of the state that a database would be restored to.
@@ -161,4 +108,8 @@ pub struct RestoreDoc {
     /// The file to restore from, if the restore is not to a point in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+}
+
+impl Document for RestoreDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "restores");
 }

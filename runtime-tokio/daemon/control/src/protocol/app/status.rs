@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::apps::data::loss::LossKind;
 use quorate_core::apps::placement::timeline::Move;
 use quorate_core::apps::record::State;
 use quorate_core::apps::service::checks::CheckStatus;
@@ -9,16 +10,16 @@ use quorate_core::apps::values::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::states::{AppMode, AppState, CopyState, StopState, UpdateState};
 use crate::protocol::deploy::DeploymentDoc;
+use crate::protocol::{Document, Tags};
 
 /// The status of an application.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AppDoc {
     pub name: String,
-    pub mode: String,
-    /// The application's state: `ready`, `partly`, `starting`, `waiting`, `failing`, `failed`,
-    /// `unplaced`, `stopping`, `stopped`, `elsewhere` (it runs in another zone), or `unknown`.
-    pub state: String,
+    pub mode: AppMode,
+    pub state: AppState,
     /// The number of ready instances. `wanted` is the desired number.
     pub ready: u64,
     pub wanted: u64,
@@ -45,7 +46,7 @@ pub struct AppDoc {
     pub can_lose: Vec<LossDoc>,
     /// `trial` while a new version is on trial, or `rolled_back` after it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub update: Option<String>,
+    pub update: Option<UpdateState>,
     /// The stops that are requested or in progress, and the last ones if they did not end cleanly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stops: Vec<StopDoc>,
@@ -56,13 +57,16 @@ pub struct AppDoc {
     pub deployment: DeploymentDoc,
 }
 
+impl Document for AppDoc {
+    const TAGS: Tags<'static> = Tags::answer("app", "app");
+}
+
 impl AppDoc {
     /// Returns whether the application is not running as defined, and needs either an operator or a
     /// retry.
     #[must_use]
     pub fn needs_attention(&self) -> bool {
-        let lacks = ["partly", "waiting", "failing", "failed", "unplaced"];
-        self.why.is_some() && lacks.contains(&&self.state[..])
+        self.why.is_some() && self.state.is_lacking()
     }
 
     /// Returns why a failover might fail or lose data, if it might.
@@ -72,22 +76,21 @@ impl AppDoc {
         let has_standby = self.instances.iter().any(|it| it.state == State::StandingBy)
             || !self.deployment.follows_to.is_empty();
         let has_no_spare = |database: &DatabaseDoc| {
-            let standbys = database.copies.iter().filter(|it| it.state == "in_sync");
+            let standbys = database.copies.iter().filter(|it| it.state == CopyState::InSync);
             (standbys.count() as u64) < database.wanted
         };
-        match &self.state[..] {
-            "ready" if !self.warnings.is_empty() => {
+        match self.state {
+            AppState::Ready if !self.warnings.is_empty() => {
                 Some("it has warnings, which may affect a failover")
             }
-            "ready" if self.mode == "singleton" && !has_standby => {
+            AppState::Ready if self.mode == AppMode::Singleton && !has_standby => {
                 Some("no node could take over: start another with `quorate up --apps`")
             }
-            "ready" if self.databases.iter().any(has_no_spare) => Some(
+            AppState::Ready if self.databases.iter().any(has_no_spare) => Some(
                 "after a failover, commits would wait for a replica that does not exist: start \
                  another node with `quorate up --apps`, or lower `copies`",
             ),
-            "ready" | "stopped" | "elsewhere" => None,
-            _ => Some("it is not ready"),
+            state => (!state.is_settled()).then_some("it is not ready"),
         }
     }
 }
@@ -96,9 +99,7 @@ impl AppDoc {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LossDoc {
-    /// `nothing`, `everything`, or the cause: `max_lag`, `copies`, `files`, `volume`, `partition_data`,
-    /// `local`, `containers` or `zone`.
-    pub kind: String,
+    pub kind: LossKind,
     pub what: String,
 }
 
@@ -108,7 +109,7 @@ impl LossDoc {
         app: &quorate_core::apps::record::App,
     ) -> Vec<LossDoc> {
         let losses = app.failover_losses(view).into_iter();
-        losses.map(|it| LossDoc { kind: it.kind().to_owned(), what: it.to_string() }).collect()
+        losses.map(|it| LossDoc { kind: it.kind(), what: it.to_string() }).collect()
     }
 }
 
@@ -124,31 +125,6 @@ pub struct StopDoc {
     pub forced: bool,
     /// What it is waiting for, or what went wrong.
     pub message: String,
-}
-
-/// The state of a [`StopDoc`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum StopState {
-    /// The program has not been signalled yet.
-    Requested,
-    /// The program is exiting, or its last data is being replicated.
-    Stopping,
-    /// Its last data cannot be replicated, so the node keeps the application.
-    Blocked,
-    /// It has ended, and the program had to be killed.
-    Killed,
-    /// It has ended, and some data may not have reached the replicas.
-    Unreplicated,
-}
-
-impl StopState {
-    /// Returns whether the stop has ended.
-    #[must_use]
-    pub fn is_over(self) -> bool {
-        matches!(self, StopState::Killed | StopState::Unreplicated)
-    }
 }
 
 /// The status of a ring's partitions.
@@ -211,9 +187,7 @@ pub struct DatabaseDoc {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CopyDoc {
     pub node: String,
-    /// The replica's state: `writes` (the primary), `in_sync` (it has every acknowledged commit),
-    /// or `behind`.
-    pub state: String,
+    pub state: CopyState,
     /// The number of changes by which the replica lags, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks: Option<u64>,

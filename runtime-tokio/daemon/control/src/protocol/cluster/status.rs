@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Not;
 
-use quorate_core::cluster::{Halt, Levels, LocalState, MemberRole, Role, Status};
+use quorate_core::cluster::{Halt, Health, Levels, LocalState, MemberRole, Role, Status};
 use quorate_core::machine::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,41 @@ impl From<MemberRoleDoc> for MemberRole {
     }
 }
 
+/// A node's current part in consensus.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ConsensusRole")]
+pub enum RoleDoc {
+    Aside,
+    Outside,
+    Leader,
+    Follower,
+    Witness,
+    Learner,
+}
+
+/// Whether the cluster has a leader, and whether all members follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "ConsensusHealth")]
+pub enum ConsensusDoc {
+    Whole,
+    Degraded,
+    Leaderless,
+    Outside,
+}
+
+impl From<Health> for ConsensusDoc {
+    fn from(health: Health) -> ConsensusDoc {
+        match health {
+            Health::Whole => ConsensusDoc::Whole,
+            Health::Degraded => ConsensusDoc::Degraded,
+            Health::Leaderless => ConsensusDoc::Leaderless,
+            Health::Outside => ConsensusDoc::Outside,
+        }
+    }
+}
+
 /// The cluster's status, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterDoc {
@@ -47,8 +82,8 @@ pub struct ClusterDoc {
     pub node: String,
     /// This node's role. `aside` means that its journal may be an old copy, so it does not
     /// participate.
-    pub role: String,
-    pub health: String,
+    pub role: RoleDoc,
+    pub health: ConsensusDoc,
     pub leader: Option<String>,
     pub epoch: u64,
     pub revision: u64,
@@ -80,6 +115,7 @@ pub struct ClusterDoc {
     pub halted: Option<String>,
     /// Why this node's vote does not fully count: `lost_records` or `torn_tail`. That ends by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    // A string, because the core's set of repairs is open.
     pub repair: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<TimingDoc>,
@@ -147,6 +183,7 @@ pub struct ClusterMemberDoc {
     /// Why the member cannot help to commit: `silent`, `needs_snapshot` or `repairing`. Known only
     /// to the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    // A string, because it is relayed from the leader, which may have a later version.
     pub stranded: Option<String>,
     /// The highest log index replicated to the member. Known only to the leader.
     pub matched: Option<u64>,
@@ -170,12 +207,12 @@ impl ClusterDoc {
         halted: Option<Halt>,
     ) -> ClusterDoc {
         let role = match status.role {
-            _ if status.stands_aside.is_some() => "aside",
-            Role::Outside => "outside",
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Witness => "witness",
-            Role::Learner => "learner",
+            _ if status.stands_aside.is_some() => RoleDoc::Aside,
+            Role::Outside => RoleDoc::Outside,
+            Role::Leader => RoleDoc::Leader,
+            Role::Follower => RoleDoc::Follower,
+            Role::Witness => RoleDoc::Witness,
+            Role::Learner => RoleDoc::Learner,
         };
         let counters = status.counters;
         let members = status.members.iter().map(|member| ClusterMemberDoc {
@@ -196,8 +233,8 @@ impl ClusterDoc {
         ClusterDoc {
             cluster: status.cluster.map(|id| id.to_string()),
             node,
-            role: role.into(),
-            health: format!("{:?}", status.health).to_lowercase(),
+            role,
+            health: status.health.into(),
             leader: status.leader.map(|leader| leader.to_string()),
             epoch: status.ballot.number,
             revision: status.applied,

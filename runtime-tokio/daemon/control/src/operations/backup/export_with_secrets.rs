@@ -1,0 +1,31 @@
+//! The contents of an encrypted backup.
+
+use crate::backup::backups;
+use crate::backup::export::export;
+use crate::declaration::prelude::*;
+use crate::protocol::backup::ExportReply;
+
+pub(super) const DECLARATION: Declaration = declare::<ExportWithSecrets>();
+
+/// Streams the contents of a backup, with the values of the secrets. The caller must encrypt the backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExportWithSecrets;
+
+impl Operation for ExportWithSecrets {
+    const FAMILY: Family = Family::Backup;
+    const NAME: &str = "export_with_secrets";
+    type Reply = ExportReply;
+
+    fn properties(&self) -> Properties<'_> {
+        read().audited("export backup", "")
+    }
+
+    async fn run(
+        self,
+        context: Context<'_>,
+        replies: &Replies<ExportReply>,
+    ) -> Result<(), Failure> {
+        backups(context.handles)?;
+        export(context.handles, true, replies).await
+    }
+}

@@ -1,0 +1,144 @@
+//! An application's zone status, for people.
+
+use std::io::{self, Write};
+
+use quorate_core::apps::definition::federation::PartitionPolicy;
+use quorate_core::apps::values::Span;
+use quorate_units::format_millis;
+
+use crate::client::output::{Output, Show};
+use crate::client::text::{column, line, utc};
+use crate::date::now_ms;
+use crate::protocol::Blob;
+use crate::protocol::zone::{FollowedDoc, WitnessDoc, ZoneDoc, ZoneState};
+
+/// Number of digits in an abbreviated zone id.
+const SHORT: usize = 10;
+
+pub(super) fn moment(ms: u64) -> String {
+    format!("{}, {} ago", utc(ms), format_millis(now_ms().saturating_sub(ms)))
+}
+
+impl Show for ZoneDoc {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        let ZoneDoc { name, state, owner, epoch, warning, others, copies, witness, .. } = self;
+        let has_lease = witness.as_ref().is_none_or(|witness| witness.lease_ms != Some(0));
+        let summary = match state {
+            ZoneState::Owns if !has_lease => {
+                "has this zone as its primary, waiting for a lease".to_owned()
+            }
+            ZoneState::Elected => {
+                format!("fails over to this zone once the lease of zone {} expires", short(owner))
+            }
+            ZoneState::Owns => "has this zone as its primary".to_owned(),
+            ZoneState::Gives => "is being handed over to another zone".to_owned(),
+            ZoneState::Wants => format!("is waiting to be handed over by zone {}", short(owner)),
+            ZoneState::Follows | ZoneState::Witnesses => {
+                format!("has zone {} as its primary", short(owner))
+            }
+        };
+        writeln!(out, "{name:<20} {summary}, epoch {epoch}")?;
+
+        for other in others {
+            let is_witness = witness.as_ref().is_some_and(|witness| witness.zone == other.zone);
+            writeln!(
+                out,
+                "  {} {}  {}",
+                if is_witness { "witness" } else { "zone" },
+                short(&other.zone),
+                line(&Blob::from(other.addresses.join(", ").as_bytes()))
+            )?;
+        }
+
+        if let Some(witness) = witness {
+            let silent_ms = copies.iter().map(|copy| copy.silent_ms).min().flatten();
+            let is_overdue = |since_ms| now_ms().saturating_sub(since_ms) > 3 * witness.ttl_ms;
+            let is_standby = *state == ZoneState::Follows;
+            match is_standby && witness.watches && silent_ms.is_some_and(is_overdue) {
+                true => writeln!(
+                    out,
+                    "  this zone was not elected: the witness still reaches the primary zone or \
+                     is itself down, or the replica lags too much. `quorate zone promote {name}` \
+                     shows what would be lost"
+                )?,
+                false => witness.show(out)?,
+            }
+        }
+
+        if self.on_partition == PartitionPolicy::FailSafe {
+            writeln!(
+                out,
+                "  fail-safe: the primary zone stops the program when it cannot reach a standby zone"
+            )?;
+        }
+        for (kind, shared) in [("services", &self.services), ("events", &self.events)] {
+            if !shared.is_empty() {
+                writeln!(out, "  shared {kind}: {}", shared.join(", "))?;
+            }
+        }
+
+        copies.iter().try_for_each(|copy| copy.show(out))?;
+        warning.iter().try_for_each(|warning| writeln!(out, "  warning: {warning}"))
+    }
+}
+
+impl Show for WitnessDoc {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        let (after, lag) = (Span(2 * self.ttl_ms), Span(self.lag_ms));
+        match self.watches {
+            true => writeln!(
+                out,
+                "  while the witness is up, an unreachable primary zone fails over after {after} \
+                 to a replica that lags by at most {lag}"
+            ),
+            false => writeln!(
+                out,
+                "  the witness has not reached the primary zone yet: until it does, failover is manual"
+            ),
+        }
+    }
+}
+
+impl Show for FollowedDoc {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        let FollowedDoc { node, changes, at_ms, silent_ms, left_ms, why, aside, .. } = self;
+        let mut text = match self.lag_ms {
+            _ if !self.whole => "has no complete replica yet".to_owned(),
+            Some(lag) if self.current => {
+                format!(
+                    "has change {changes}, at most {} behind",
+                    format_millis(lag.next_multiple_of(1_000))
+                )
+            }
+            _ if *at_ms == 0 => "has a replica of unknown age".to_owned(),
+            _ => format!("has change {changes}, and every commit made before {}", moment(*at_ms)),
+        };
+        match (left_ms, silent_ms) {
+            (Some(left), _) => {
+                text += &format!("; the primary zone was shut down cleanly at {}", utc(*left));
+            }
+            (None, Some(since)) => {
+                text += &format!("; the primary zone has been unreachable since {}", utc(*since));
+            }
+            (None, None) => {}
+        }
+
+        write!(out, "  {}  {text}", column(node))?;
+        if !why.is_empty() {
+            write!(out, " ({})", line(&Blob::from(why.as_bytes())))?;
+        }
+        writeln!(out)?;
+        if !aside.is_empty() {
+            writeln!(
+                out,
+                "    a database with unreplicated commits or damage is quarantined in {}",
+                line(&Blob::from(aside.as_bytes()))
+            )?;
+        }
+        Ok(())
+    }
+}
+
+fn short(zone: &str) -> &str {
+    zone.get(..SHORT).unwrap_or(zone)
+}
