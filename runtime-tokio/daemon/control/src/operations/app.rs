@@ -23,6 +23,7 @@ mod start;
 mod status;
 mod stop;
 pub(super) mod stops;
+mod url;
 mod usage;
 
 pub use export_volume::ExportVolume;
@@ -39,6 +40,7 @@ pub(super) const ALL: &[Declaration] = &[
     show::DECLARATION,
     explain::DECLARATION,
     usage::DECLARATION,
+    url::DECLARATION,
     owner::DECLARATION,
     await_ready::DECLARATION,
     move_app::DECLARATION,
