@@ -32,7 +32,11 @@ pub fn of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
 
 /// Returns the schema of any one of these replies.
 pub fn replies_of<R: ReplyType>(generator: &mut SchemaGenerator) -> Value {
-    match &R::schemas(generator)[..] {
+    any_of(&R::schemas(generator))
+}
+
+fn any_of(schemas: &[Value]) -> Value {
+    match schemas {
         [] => json!({ "type": "object" }),
         [only] => only.clone(),
         several => json!({ "anyOf": several }),

@@ -108,6 +108,7 @@ pub struct LimitsDoc {
 
 /// The registry's limits, and this node's use of memory and disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RegistryUsage")]
 pub struct UsageDoc {
     pub quota_bytes: u64,
     pub history_bytes: u64,

@@ -155,6 +155,7 @@ impl ProposalDoc {
 
 /// The outcome of a release on this node, or its state while it runs or is being reverted.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RolloutOutcome")]
 pub struct OutcomeDoc {
     pub outcome: RunOutcome,
     pub reason: String,

@@ -49,12 +49,16 @@ pub(crate) use tagged;
 
 /// Parses a JSON document, regardless of where its tags appear.
 pub(crate) fn read<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(line).or_else(|error| {
-        let Ok(mut document) = serde_json::from_slice(line) else { return Err(error) };
-        let mut ordered = Vec::with_capacity(line.len());
-        write_tags_first(&mut document, &mut ordered)?;
-        serde_json::from_slice(&ordered)
-    })
+    match serde_json::from_slice(line) {
+        Ok(document) => Ok(document),
+        Err(error) => serde_json::from_slice(&with_tags_first(line).ok_or(error)?),
+    }
+}
+
+fn with_tags_first(line: &[u8]) -> Option<Vec<u8>> {
+    let mut document = serde_json::from_slice(line).ok()?;
+    let mut ordered = Vec::with_capacity(line.len());
+    write_tags_first(&mut document, &mut ordered).ok().map(|()| ordered)
 }
 
 /// Returns the value of an object's field `tag`, and the object without that field.

@@ -104,6 +104,7 @@ async fn confirmed(node: &Node) -> Result<Proposal, NodeError> {
 
 /// The effect of a pruning checkpoint, actual or planned.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PrunePlan")]
 struct PlanDoc {
     dry_run: bool,
     /// Whether every member has confirmed the checkpoint and the history below it has been pruned.
