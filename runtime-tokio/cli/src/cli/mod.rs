@@ -273,6 +273,8 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
             let mut output = output_for(&global);
             let suspect = Suspect::of(&command).filter(|_| !global.json);
             let result = args::run(&data, &global, command, &mut output).await;
+            // Writes any buffered rows now, since looking for advice may take a while.
+            drop(output);
             match suspect {
                 Some(suspect) => Box::pin(suspect.advise(&data, result)).await,
                 None => result,

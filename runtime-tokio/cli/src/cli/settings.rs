@@ -13,7 +13,7 @@ use clap::Args;
 use super::discovery::DiscoveryConfig;
 use super::etcd::Member;
 use super::log;
-use super::output::Output;
+use super::output::{Output, check_written};
 use quorate_control::backup_state::Schedule;
 use quorate_control::joining::{JoinConfig, Secret};
 use quorate_control::protocol::Failure;
@@ -193,19 +193,19 @@ impl Settings {
 
     /// Prints each setting's value and source.
     pub(super) fn show(&self, output: &mut Output) -> Result<(), Failure> {
-        let mut text = String::new();
         for (name, value, origin) in &self.resolved {
             if output.is_json() {
                 let document = serde_json::json!({
                     "setting": name, "value": value, "from": origin.to_string(),
                 });
-                text.push_str(&format!("{document}\n"));
+                output.raw(format!("{document}\n").as_bytes())?;
             } else {
-                let value = if value.is_empty() { "-" } else { value };
-                text.push_str(&format!("{name:<16} {value:<24} {origin}\n"));
+                let value = if value.is_empty() { "-" } else { value.as_str() };
+                let cells = [(name.as_str(), 16), (" ", 0), (value, 24)];
+                check_written(output.row(&cells, &format!(" {origin}")))?;
             }
         }
-        output.raw(text.as_bytes())
+        output.finish()
     }
 }
 

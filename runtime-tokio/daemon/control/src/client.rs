@@ -5,6 +5,7 @@ pub mod input;
 pub mod output;
 pub mod prompt;
 pub mod quoting;
+pub mod table;
 pub mod terminal;
 pub mod text;
 pub mod wording;

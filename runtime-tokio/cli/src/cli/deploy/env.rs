@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::stack::{failure, recall};
 use crate::cli::input;
-use crate::cli::output::{Output, note};
+use crate::cli::output::{Output, check_written, note};
 use crate::cli::remote::link;
 use crate::cli::text::plain;
 
@@ -83,13 +83,14 @@ pub(in crate::cli) async fn run(
         EnvCommand::List(scope) => {
             let current = load(data, &scope.name).await?;
             for Stored { name, file, .. } in scope.select(&current.project) {
-                let line = match out.is_json() {
-                    true => json!({ "name": name, "file": file }).to_string(),
-                    false => format!("{:<32} {}", plain(name), plain(file.unwrap_or("(no file)"))),
-                };
-                print(&line, out)?;
+                if out.is_json() {
+                    print(&json!({ "name": name, "file": file }).to_string(), out)?;
+                } else {
+                    let rest = format!(" {}", plain(file.unwrap_or("(no file)")));
+                    check_written(out.row(&[(name, 32)], &rest))?;
+                }
             }
-            Ok(())
+            out.finish()
         }
         EnvCommand::Get { scope, variable } => {
             let current = load(data, &scope.name).await?;

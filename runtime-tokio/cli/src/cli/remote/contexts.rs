@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::ssh::Destination;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, check_written};
 
 /// The data directory of the packaged units.
 pub(in crate::cli) const SERVER_DATA: &str = "/var/lib/quorate";
@@ -231,16 +231,13 @@ fn list(contexts: &Contexts, out: &mut Output) -> Result<(), Failure> {
     for (name, Context { servers, .. }) in &contexts.context {
         let is_current = chosen.as_ref() == Some(name);
         let servers: Vec<String> = servers.iter().map(|it| it.ssh.to_string()).collect();
-        let line = match out.is_json() {
-            true => json!({ "name": name, "current": is_current, "servers": servers }).to_string(),
-            false => format!(
-                "{} {:<16} {}",
-                if is_current { '*' } else { ' ' },
-                name.as_str(),
-                servers.join(" ")
-            ),
-        };
-        out.raw(format!("{line}\n").as_bytes())?;
+        check_written(if out.is_json() {
+            let document = json!({ "name": name, "current": is_current, "servers": servers });
+            writeln!(out, "{document}")
+        } else {
+            let mark = if is_current { "* " } else { "  " };
+            out.row(&[(mark, 0), (name.as_str(), 16)], &format!(" {}", servers.join(" ")))
+        })?;
     }
-    Ok(())
+    out.finish()
 }

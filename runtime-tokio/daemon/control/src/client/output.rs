@@ -13,10 +13,14 @@ use quorate_platform::sys::{self, IsTerminal};
 use serde_json::Value as Json;
 use tokio::task::spawn_blocking;
 
+use super::table::{Cell, Table};
 use super::terminal::{self, Escaping, printable};
 use super::text::with_names;
 use super::wording;
 use crate::protocol::{Code, Failure, Nothing, ReplyType, VersionDoc, WriteKind};
+
+/// Maximum number of rows that are aligned together, so that a long list needs little memory.
+const MAX_BUFFERED_ROWS: usize = 1_000;
 
 /// A reply that has a human-readable form.
 pub trait Show {
@@ -72,6 +76,8 @@ impl Show for Nothing {
 #[derive(Debug)]
 pub struct Output {
     out: BufWriter<Escaping<sys::Stdout>>,
+    /// The rows that have not been written to `out` yet.
+    rows: Table,
     json: bool,
     tty: bool,
     /// Whether to append a newline to a value that does not end with one.
@@ -114,6 +120,7 @@ impl Output {
         let out = BufWriter::new(terminal::stdout());
         Output {
             out,
+            rows: Table::default(),
             json,
             tty,
             ends_lines: tty,
@@ -195,7 +202,7 @@ impl Output {
 
     /// Prints bytes that the node has formatted. Returns `false` if stdout is closed.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<bool, Failure> {
-        let written = self.out.write_all(bytes);
+        let written = self.write_all(bytes);
         self.written(written)
     }
 
@@ -213,14 +220,14 @@ impl Output {
         reply.judge(self);
 
         let written = match json {
-            Some(document) => writeln!(self.out, "{document}"),
+            Some(document) => writeln!(self, "{document}"),
             None => {
                 wording::reword(reply.messages());
                 reply.show(self)
             }
         };
         let flushed = match self.shows {
-            OutputKind::Stream => written.and_then(|()| self.out.flush()),
+            OutputKind::Stream => written.and_then(|()| self.flush()),
             _ => written,
         };
         self.written(flushed)
@@ -267,7 +274,7 @@ impl Output {
 
     /// Prints `bytes` and flushes.
     pub fn raw(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let written = self.out.write_all(bytes);
+        let written = self.write_all(bytes);
         written.or_else(ignore_broken_pipe).map_err(cannot_print)?;
         self.finish()
     }
@@ -287,11 +294,25 @@ impl Output {
         self.tty
     }
 
+    /// Prints a row of a list: `cells`, aligned with those of the rows next to it, and then `rest`.
+    /// After a line break, `rest` may have whole lines of details, which do not end the list as
+    /// any other output does.
+    pub fn row(&mut self, cells: &[Cell<'_>], rest: &str) -> io::Result<()> {
+        if !self.rows.has_columns_of(cells) {
+            self.rows.write_to(&mut self.out)?;
+        }
+        self.rows.push(cells, rest);
+        if self.streams() || self.rows.row_count() >= MAX_BUFFERED_ROWS {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
     /// Prints a value, adding a final newline at a terminal or in the shell.
     pub fn value(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.out.write_all(bytes)?;
+        self.write_all(bytes)?;
         if self.ends_lines && !bytes.ends_with(b"\n") {
-            writeln!(self.out)?;
+            writeln!(self)?;
         }
         Ok(())
     }
@@ -299,7 +320,7 @@ impl Output {
     /// Prints a note about the current reply on stderr, after flushing stdout to preserve the
     /// order.
     pub fn print_note(&mut self, text: &str) -> io::Result<()> {
-        self.out.flush()?;
+        self.flush()?;
         note(text);
         Ok(())
     }
@@ -310,17 +331,27 @@ impl Output {
     }
 
     pub fn finish(&mut self) -> Result<(), Failure> {
-        self.out.flush().or_else(ignore_broken_pipe).map_err(cannot_print)
+        self.flush().or_else(ignore_broken_pipe).map_err(cannot_print)
     }
 }
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.rows.write_to(&mut self.out)?;
         self.out.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        self.rows.write_to(&mut self.out)?;
         self.out.flush()
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        // A command that fails midway still shows the rows that it has. Its own failure is the one
+        // to report. `BufWriter` passes them on when it is dropped in turn.
+        let _ = self.rows.write_to(&mut self.out);
     }
 }
 
@@ -374,6 +405,11 @@ pub fn print_failure(who: &str, failure: &Failure, json: bool) {
             if *code == Code::Unreachable { message.clone() } else { wording::message(message) };
         note(&format!("{who}{}", with_names(&message)));
     }
+}
+
+/// Interprets the result of [`Output::row`] for a command that prints rows without a reply.
+pub fn check_written(written: io::Result<()>) -> Result<(), Failure> {
+    written.or_else(ignore_broken_pipe).map_err(cannot_print)
 }
 
 fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {

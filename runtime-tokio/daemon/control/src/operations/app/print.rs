@@ -9,6 +9,7 @@ use quorate_core::apps::record::State;
 use quorate_units::{format_millis, format_size};
 
 use crate::client::output::{Output, Show, note};
+use crate::client::table::Table;
 use crate::client::text::{column, name_of, plain, short, utc};
 use crate::client::wording;
 use crate::protocol::app::{
@@ -23,57 +24,12 @@ const SHOWN_RUNS: usize = 3;
 
 impl Show for AppDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        let AppDoc {
-            name,
-            mode,
-            state,
-            ready,
-            wanted,
-            why,
-            help,
-            instances,
-            databases,
-            ring,
-            down,
-            warnings,
-            can_lose,
-            update: _,
-            stops,
-            moves,
-            deployment,
-        } = self;
-        writeln!(out, "{name:<20} {:<10} {state:<9} {ready} of {wanted}", mode.as_str())?;
-        for instance in instances {
-            writeln!(out, "  {}  {}", column(&instance.node), instance_status(instance))?;
-            for (name, check) in &instance.checks {
-                let state = if check.why.is_empty() { "passing" } else { "failing" };
-                writeln!(out, "      check {name}: {state}  {}", plain(&check.history))?;
-            }
-        }
-        for node in down {
-            writeln!(out, "  {}  unreachable", column(node))?;
-        }
-        deployment.services.iter().try_for_each(|service| service.show(out))?;
-        databases.iter().try_for_each(|database| print_database(name, database, out))?;
-        if let Some(ring) = ring {
-            ring.show(out)?;
-        }
-        for loss in can_lose {
-            writeln!(out, "  a failover can lose: {}", plain(&loss.what))?;
-        }
-        print_deployment(deployment, out)?;
-        print_moves(moves, out)?;
-        print_stops(stops, warnings, out)?;
-        for warning in warnings {
-            writeln!(out, "  warning: {}", plain(warning))?;
-        }
-        if let Some(why) = why {
-            writeln!(out, "  {}", plain(why))?;
-        }
-        if let Some(help) = help {
-            writeln!(out, "  suggested fix: {}", plain(help))?;
-        }
-        Ok(())
+        let AppDoc { name, mode, state, ready, wanted, .. } = self;
+        let mut details = Vec::new();
+        print_details(self, &mut details)?;
+        let (mode, details) = (mode.as_str(), String::from_utf8_lossy(&details));
+        let rest = format!(" {mode:<10} {state:<9} {ready} of {wanted}\n{details}");
+        out.row(&[(name.as_str(), 20)], &rest)
     }
 
     fn messages(&mut self) -> Vec<&mut String> {
@@ -87,6 +43,8 @@ impl Show for AppDoc {
         if out.checks_failover() {
             if let Some(why) = self.failover_risk() {
                 out.add_problem();
+                // Earlier rows precede the note. A failure to write recurs with this reply.
+                let _ = out.flush();
                 note(&format!("{}: {}", self.name, wording::message(why)));
             }
         } else if out.is_strict() && self.needs_attention() {
@@ -95,9 +53,62 @@ impl Show for AppDoc {
     }
 }
 
-impl Show for StackServiceDoc {
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        let StackServiceDoc { name, image, state, restarts, is_web, ports, .. } = self;
+fn print_details(app: &AppDoc, out: &mut impl Write) -> io::Result<()> {
+    let AppDoc {
+        name,
+        mode: _,
+        state: _,
+        ready: _,
+        wanted: _,
+        why,
+        help,
+        instances,
+        databases,
+        ring,
+        down,
+        warnings,
+        can_lose,
+        update: _,
+        stops,
+        moves,
+        deployment,
+    } = app;
+    for instance in instances {
+        writeln!(out, "  {}  {}", column(&instance.node), instance_status(instance))?;
+        for (name, check) in &instance.checks {
+            let state = if check.why.is_empty() { "passing" } else { "failing" };
+            writeln!(out, "      check {name}: {state}  {}", plain(&check.history))?;
+        }
+    }
+    for node in down {
+        writeln!(out, "  {}  unreachable", column(node))?;
+    }
+    print_services(&deployment.services, out)?;
+    databases.iter().try_for_each(|database| print_database(name, database, out))?;
+    if let Some(ring) = ring {
+        print_ring(ring, out)?;
+    }
+    for loss in can_lose {
+        writeln!(out, "  a failover can lose: {}", plain(&loss.what))?;
+    }
+    print_deployment(deployment, out)?;
+    print_moves(moves, out)?;
+    print_stops(stops, warnings, out)?;
+    for warning in warnings {
+        writeln!(out, "  warning: {}", plain(warning))?;
+    }
+    if let Some(why) = why {
+        writeln!(out, "  {}", plain(why))?;
+    }
+    if let Some(help) = help {
+        writeln!(out, "  suggested fix: {}", plain(help))?;
+    }
+    Ok(())
+}
+
+fn print_services(services: &[StackServiceDoc], out: &mut impl Write) -> io::Result<()> {
+    let mut table = Table::default();
+    for StackServiceDoc { name, image, state, restarts, is_web, ports, .. } in services {
         let state = state.map_or("down".to_owned(), |it| it.to_string());
         let details = [
             Some(unpinned(image).to_owned()),
@@ -106,12 +117,14 @@ impl Show for StackServiceDoc {
             (*restarts > 0).then(|| format!("restarts: {restarts}")),
         ];
         let details: Vec<String> = details.into_iter().flatten().collect();
-        writeln!(out, "  service {:<16} {state:<10} {}", plain(name), plain(&details.join(", ")))
+        let rest = format!(" {state:<10} {}", plain(&details.join(", ")));
+        table.push(&[("  service ", 0), (name.as_str(), 16)], &rest);
     }
+    table.write_to(out)
 }
 
 /// Prints the stops that are in progress or did not end cleanly, unless one of the `warnings` does.
-fn print_stops(stops: &[StopDoc], warnings: &[String], out: &mut Output) -> io::Result<()> {
+fn print_stops(stops: &[StopDoc], warnings: &[String], out: &mut impl Write) -> io::Result<()> {
     for StopDoc { node, state, at_ms, message, .. } in stops {
         if *state == StopState::Requested || warnings.iter().any(|it| it.ends_with(message)) {
             continue;
@@ -151,7 +164,7 @@ fn describe_database(database: &DatabaseDoc) -> String {
     }
 }
 
-fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Result<()> {
+fn print_database(app: &str, database: &DatabaseDoc, out: &mut impl Write) -> io::Result<()> {
     let DatabaseDoc { name, copies, snapshot_ms, .. } = database;
     writeln!(out, "  {}", plain(&describe_database(database)))?;
     for CopyDoc {
@@ -212,7 +225,7 @@ fn summary(deploy: &DeployDoc) -> String {
     format!("deploy {}{by} at {}: {}", deploy.number, utc(deploy.requested_ms), deploy.outcome())
 }
 
-fn print_deployment(doc: &DeploymentDoc, out: &mut Output) -> io::Result<()> {
+fn print_deployment(doc: &DeploymentDoc, out: &mut impl Write) -> io::Result<()> {
     for (index, url) in doc.urls.iter().enumerate() {
         let certificate = match doc.certificates.get(index).map(|it| it.expires_ms) {
             Some(Some(at_ms)) => format!("  certificate valid until {}", utc(at_ms)),
@@ -257,7 +270,7 @@ fn print_deployment(doc: &DeploymentDoc, out: &mut Output) -> io::Result<()> {
     Ok(())
 }
 
-fn print_moves(moves: &[Move], out: &mut Output) -> io::Result<()> {
+fn print_moves(moves: &[Move], out: &mut impl Write) -> io::Result<()> {
     if !moves.is_empty() {
         writeln!(out, "  latest moves")?;
     }
@@ -275,23 +288,21 @@ fn print_moves(moves: &[Move], out: &mut Output) -> io::Result<()> {
     Ok(())
 }
 
-impl Show for RingDoc {
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        let RingDoc { partitions, shares, moving, unowned, first, why } = self;
-        writeln!(out, "  {partitions} partitions")?;
-        for share in shares {
-            writeln!(out, "    {}  owns {}", column(&share.node), share.owns)?;
-        }
-        let what = match (unowned, moving) {
-            (0, 0) => return Ok(()),
-            (0, moving) => format!("{moving} moving"),
-            (unowned, 0) => format!("{unowned} without an owner"),
-            (unowned, moving) => format!("{moving} moving, {unowned} without an owner"),
-        };
-        let named: Vec<String> = first.iter().map(u64::to_string).collect();
-        let why = why.as_deref().map_or_else(String::new, plain);
-        writeln!(out, "    {what} ({}): {why}", named.join(", "))
+fn print_ring(ring: &RingDoc, out: &mut impl Write) -> io::Result<()> {
+    let RingDoc { partitions, shares, moving, unowned, first, why } = ring;
+    writeln!(out, "  {partitions} partitions")?;
+    for share in shares {
+        writeln!(out, "    {}  owns {}", column(&share.node), share.owns)?;
     }
+    let what = match (unowned, moving) {
+        (0, 0) => return Ok(()),
+        (0, moving) => format!("{moving} moving"),
+        (unowned, 0) => format!("{unowned} without an owner"),
+        (unowned, moving) => format!("{moving} moving, {unowned} without an owner"),
+    };
+    let named: Vec<String> = first.iter().map(u64::to_string).collect();
+    let why = why.as_deref().map_or_else(String::new, plain);
+    writeln!(out, "    {what} ({}): {why}", named.join(", "))
 }
 
 fn instance_status(instance: &InstanceDoc) -> String {

@@ -53,7 +53,7 @@ impl Show for AppUsageDoc {
         let AppUsageDoc { node, samples, problem, services, .. } = self;
         writeln!(out, "{}  {}", column(node), describe(samples, problem.as_deref()))?;
         services.iter().try_for_each(|(service, samples)| {
-            writeln!(out, "  {:<16} {}", plain(service), describe(samples, None))
+            out.row(&[("  ", 0), (service.as_str(), 16)], &format!(" {}", describe(samples, None)))
         })
     }
 }

@@ -1,6 +1,6 @@
 //! `quorate gc history`
 
-use std::io::{self, Write};
+use std::io;
 
 use quorate_core::mirror::{Eviction, Mirror as Machine};
 
@@ -77,6 +77,8 @@ impl Show for EvictionDoc {
         let suffix =
             if self.told || self.owner.is_none() { "" } else { "  (owner not notified yet)" };
         let (when, store, bytes) = (utc(self.at_ms), short(&self.store), size(self.bytes));
-        writeln!(out, "{when}  {store}  {owner:<10}  {bytes:<10} {}{suffix}", self.reason)
+        let start = format!("{when}  {store}  ");
+        let rest = format!("  {bytes:<10} {}{suffix}", self.reason);
+        out.row(&[(start.as_str(), 0), (owner, 10)], &rest)
     }
 }

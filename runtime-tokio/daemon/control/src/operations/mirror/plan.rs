@@ -1,6 +1,6 @@
 //! `quorate gc plan`
 
-use std::io::{self, Write};
+use std::io;
 
 use quorate_core::mirror::collection::Going;
 use quorate_runtime_tokio::mirror::Mirror;
@@ -89,7 +89,8 @@ impl Show for GoingDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let owner = self.owner.as_deref().map_or("-", short);
         let (store, frees) = (short(&self.store), size(self.frees_bytes));
-        writeln!(out, "{store}  {owner:<10}  frees {frees:<10} {}", self.reason)
+        let rest = format!("  frees {frees:<10} {}", self.reason);
+        out.row(&[(store, 0), ("  ", 0), (owner, 10)], &rest)
     }
 }
 

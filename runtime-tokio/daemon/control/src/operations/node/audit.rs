@@ -1,11 +1,11 @@
 //! `quorate audit`
 
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 
 use crate::audit::files::Files;
 use crate::client::input::parse_point_in_time;
-use crate::client::text::{line, utc};
+use crate::client::text::{plain, utc};
 use crate::declaration::prelude::*;
 use crate::declaration::route::Described;
 use crate::handles::blocking;
@@ -81,8 +81,9 @@ impl Document for AuditRecord {
 impl Show for AuditRecord {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let AuditRecord { at_ms, node, actor, action, subject, outcome, .. } = self;
-        let text = format!("{node:.10}  {actor:<8}  {outcome:<9}  {action} {subject}");
-        writeln!(out, "{}  {}", utc(*at_ms), line(&Blob::from(text.trim_end().as_bytes())))
+        let start = format!("{}  {node:.10}  ", utc(*at_ms));
+        let rest = format!("  {outcome:<9}  {action} {subject}");
+        out.row(&[(start.as_str(), 0), (actor.as_str(), 8)], &plain(rest.trim_end()))
     }
 }
 

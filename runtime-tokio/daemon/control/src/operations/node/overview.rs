@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use crate::client::output::{Output, Show};
+use crate::client::table::Table;
 use crate::client::text::{column, name_of, short};
 use crate::client::wording;
 use crate::protocol::Failure;
@@ -33,17 +34,13 @@ fn abridged(all: &[impl AsRef<str>]) -> String {
     named.join(", ")
 }
 
-fn node_line(node: &NodeHealthDoc, is_me: bool) -> String {
+fn add_node(table: &mut Table, node: &NodeHealthDoc, is_me: bool) {
     let me = is_me.then(|| wording::message("(this node)"));
     let notes = node.restriction.map(Restriction::as_str).into_iter().chain(me.as_deref());
-    format!(
-        "{}  {:<13}{:<9}{:<21} {}",
-        column(&node.node),
-        node.state.as_str(),
-        node.role.map_or("-", NodeRole::as_str),
-        node.address.as_deref().unwrap_or("-"),
-        Vec::from_iter(notes).join("  "),
-    )
+    let role = node.role.map_or("-", NodeRole::as_str);
+    let start = format!("{}  {:<13}{role:<9}", column(&node.node), node.state.as_str());
+    let cells = [(start.as_str(), 0), (node.address.as_deref().unwrap_or("-"), 21)];
+    table.push(&cells, &format!(" {}", Vec::from_iter(notes).join("  ")));
 }
 
 fn quorum_line(QuorumDoc { voters, up, leader, .. }: &QuorumDoc) -> String {
@@ -78,7 +75,11 @@ impl Show for HealthDoc {
         section(output, "health", &lines, "quorate doctor")?;
         let current = self.nodes.iter().enumerate();
         let current = current.filter(|(at, node)| *at == 0 || node.state != NodeState::Removed);
-        let nodes: Vec<String> = current.map(|(at, node)| node_line(node, at == 0)).collect();
+        let (mut table, mut text) = (Table::default(), Vec::new());
+        current.for_each(|(at, node)| add_node(&mut table, node, at == 0));
+        table.write_to(&mut text)?;
+        let nodes: Vec<String> =
+            String::from_utf8_lossy(&text).lines().map(str::to_owned).collect();
         section(output, &wording::message("nodes"), &nodes, "quorate --json status")?;
         section(output, "quorum", &Vec::from_iter(self.quorum.as_ref().map(quorum_line)), "")?;
         let width = self.apps.iter().map(|app| app.name.len()).max().unwrap_or(0);

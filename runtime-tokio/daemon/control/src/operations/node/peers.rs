@@ -1,6 +1,6 @@
 //! `quorate peers`
 
-use std::io::{self, Write};
+use std::io;
 
 use crate::client::text::{column, short, size};
 use crate::declaration::prelude::*;
@@ -41,44 +41,46 @@ impl Document for PeerDoc {
 impl Show for PeerDoc {
     fn show(&self, output: &mut Output) -> io::Result<()> {
         if output.shown() == 1 {
-            writeln!(
-                output,
-                "{}  {:<12}{:<22}{:>8} {:>9}  {:<9}{:>9} {:>9}{:>6}",
-                column("node"),
-                "state",
-                "address",
-                "rtt",
-                "clock",
-                "last sync",
-                "in",
-                "out",
-                "bulk"
-            )?;
+            let rest = measurements(["rtt", "clock", "last sync", "in", "out", "bulk"]);
+            print_row(output, "node", "state", "address", &rest)?;
         }
-        let rtt = self.rtt_us.map_or("-".into(), |us| format!("{:.1} ms", us as f64 / 1e3));
-        let clock = self.clock_offset_ms.map_or("-".into(), |ms| format!("{ms:+} ms"));
+        let rtt = self.rtt_us.map_or("-".to_owned(), |us| format!("{:.1} ms", us as f64 / 1e3));
+        let clock = self.clock_offset_ms.map_or("-".to_owned(), |ms| format!("{ms:+} ms"));
         let (all, bulk) = (self.carried.all(), self.carried.bulk);
         let pages = (bulk.bytes_in + bulk.bytes_out) * 100;
         let bulk = pages.checked_div(all.bytes_in + all.bytes_out);
-        writeln!(
-            output,
-            "{}  {:<12}{:<22}{rtt:>8} {clock:>9}  {:<9}{:>9} {:>9}{:>6}",
-            column(&self.node),
-            self.state.node_state().as_str(),
-            // A secondary store's address has a `/ROOM` suffix after the port.
-            self.address.as_deref().and_then(|address| address.split('/').next()).unwrap_or("-"),
-            self.last_sync.as_deref().unwrap_or("-"),
-            size(all.bytes_in),
-            size(all.bytes_out),
-            bulk.map_or("-".into(), |percent| format!("{percent} %")),
-        )?;
+        let bulk = bulk.map_or("-".to_owned(), |percent| format!("{percent} %"));
+        let (received, sent) = (size(all.bytes_in), size(all.bytes_out));
+        let last_sync = self.last_sync.as_deref().unwrap_or("-");
+        let mut rest = measurements([&rtt, &clock, last_sync, &received, &sent, &bulk]) + "\n";
+
+        let indent = column("");
         if let dropped @ 1.. = all.dropped {
             let messages = if dropped == 1 { "message" } else { "messages" };
-            writeln!(output, "{}  {dropped} outgoing {messages} dropped", column(""))?;
+            rest += &format!("{indent}  {dropped} outgoing {messages} dropped\n");
         }
         if let Some(relay) = &self.relay {
-            writeln!(output, "{}  relayed by {}", column(""), short(relay))?;
+            rest += &format!("{indent}  relayed by {}\n", short(relay));
         }
-        self.remarks().iter().try_for_each(|remark| writeln!(output, "{}  {remark}", column("")))
+        rest.extend(self.remarks().iter().map(|remark| format!("{indent}  {remark}\n")));
+
+        // A secondary store's address has a `/ROOM` suffix after the port.
+        let address = self.address.as_deref().and_then(|address| address.split('/').next());
+        let state = self.state.node_state().as_str();
+        print_row(output, &self.node, state, address.unwrap_or("-"), &rest)
     }
+}
+
+fn print_row(
+    out: &mut Output,
+    node: &str,
+    state: &str,
+    address: &str,
+    rest: &str,
+) -> io::Result<()> {
+    out.row(&[(column(node).as_str(), 0), ("  ", 0), (state, 12), (address, 22)], rest)
+}
+
+fn measurements([rtt, clock, last_sync, received, sent, bulk]: [&str; 6]) -> String {
+    format!("{rtt:>8} {clock:>9}  {last_sync:<9}{received:>9} {sent:>9}{bulk:>6}")
 }

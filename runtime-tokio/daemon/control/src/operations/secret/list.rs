@@ -1,6 +1,6 @@
 //! `quorate secret list`
 
-use std::io::{self, Write};
+use std::io;
 
 use quorate_core::apps::program::secrets::{SecretName, users};
 use quorate_core::apps::values::Name;
@@ -60,11 +60,7 @@ impl Show for SecretDoc {
         let SecretDoc { name, set_ms, apps, nodes } = self;
         let apps = if apps.is_empty() { "no application".to_owned() } else { apps.join(", ") };
         let nodes: Vec<&str> = nodes.iter().map(|node| short(node)).collect();
-        writeln!(
-            out,
-            "{name:<24} set {}  used by {apps}  readable on {}",
-            utc(*set_ms),
-            nodes.join(", ")
-        )
+        let (set, nodes) = (utc(*set_ms), nodes.join(", "));
+        out.row(&[(name.as_str(), 24)], &format!(" set {set}  used by {apps}  readable on {nodes}"))
     }
 }

@@ -1,7 +1,7 @@
 //! A service's instance, as searches and watches show it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io;
 
 use quorate_app_host::services::prometheus::host_and_port;
 use quorate_core::apps::service::State;
@@ -14,6 +14,9 @@ use crate::client::output::{Output, OutputKind, Show};
 use crate::client::text::{column, line};
 use crate::declaration::Context;
 use crate::protocol::{Blob, Document, Tags};
+
+/// Minimum width of the column of addresses.
+const ENDPOINT_COLUMN: usize = 24;
 
 pub(super) const STALE: &str = "  (may be stale: the cluster has no leader)";
 
@@ -69,19 +72,23 @@ impl Document for InstanceDoc {
 
 impl Show for InstanceDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        if out.shows() == OutputKind::AllServices {
-            write!(out, "{:<20} ", self.service)?;
-        }
-        writeln!(out, "{}", instance_row(self))
+        let endpoint = host_and_port(&self.address, self.port);
+        let cells = [(self.service.as_str(), 20), (" ", 0), (endpoint.as_str(), ENDPOINT_COLUMN)];
+        let first = if out.shows() == OutputKind::AllServices { 0 } else { 2 };
+        out.row(&cells[first..], &after_endpoint(self))
     }
 }
 
 /// Formats an instance: its address, health, node, id, tags and metadata.
 pub(super) fn instance_row(instance: &InstanceDoc) -> String {
-    let InstanceDoc { id, address, port, tags, meta, state, node, app, why, .. } = instance;
-    let endpoint = host_and_port(address, *port);
+    let endpoint = host_and_port(&instance.address, instance.port);
+    format!("{endpoint:<ENDPOINT_COLUMN$}{}", after_endpoint(instance))
+}
+
+fn after_endpoint(instance: &InstanceDoc) -> String {
+    let InstanceDoc { id, tags, meta, state, node, app, why, .. } = instance;
     let id = app.as_ref().unwrap_or(id);
-    let mut text = format!("{endpoint:<24} {:<8}  {}  {}", state.as_str(), column(node), plain(id));
+    let mut text = format!(" {:<8}  {}  {}", state.as_str(), column(node), plain(id));
     tags.iter().for_each(|tag| text += &format!("  {}", plain(tag)));
     meta.iter()
         .for_each(|(name, value)| text += &format!("  {}", plain(&format!("{name}={value}"))));

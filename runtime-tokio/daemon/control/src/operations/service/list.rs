@@ -1,7 +1,7 @@
 //! `quorate service list`
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io;
 use std::ops::Not;
 
 use quorate_core::apps::service::catalog::{Catalog, Filter, Found};
@@ -88,8 +88,8 @@ impl Document for ListedDoc {
 impl Show for ListedDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let ListedDoc { service, instances, well, tags, stale } = self;
-        write!(out, "{service:<20} {well} of {instances} healthy")?;
-        tags.iter().try_for_each(|tag| write!(out, "  {}", plain(tag)))?;
-        writeln!(out, "{}", if *stale { STALE } else { "" })
+        let tags: String = tags.iter().map(|tag| format!("  {}", plain(tag))).collect();
+        let stale = if *stale { STALE } else { "" };
+        out.row(&[(service.as_str(), 20)], &format!(" {well} of {instances} healthy{tags}{stale}"))
     }
 }

@@ -1,7 +1,7 @@
 //! `quorate store list`
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::stores::FIRST;
@@ -88,7 +88,7 @@ impl Document for StoreDoc {
 impl Show for StoreDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let StoreDoc { name, store, made_by, made_ms, only_for, archived, entries } = self;
-        let mut text = format!("{name:<24} {}", short(store));
+        let mut text = format!(" {}", short(store));
         match entries {
             Some(entries) => text += &format!("  {entries} entries"),
             None if *archived => text += "  archived",
@@ -101,6 +101,6 @@ impl Show for StoreDoc {
             let nodes: Vec<&str> = nodes.iter().map(|node| short(node)).collect();
             text += &format!(", for {}", nodes.join(", "));
         }
-        writeln!(out, "{text}")
+        out.row(&[(name.as_str(), 24)], &text)
     }
 }

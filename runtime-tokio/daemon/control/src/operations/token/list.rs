@@ -1,6 +1,6 @@
 //! `quorate token list`
 
-use std::io::{self, Write};
+use std::io;
 
 use crate::client::text::{line, utc};
 use crate::date::now_ms;
@@ -46,9 +46,8 @@ impl Document for TokenDoc {
 impl Show for TokenDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let TokenDoc { id, name, prefix, read_only, expires_ms, rate, .. } = self;
-        let (name, rights) =
-            (line(&Blob::from(name.as_bytes())), if *read_only { "reads" } else { "writes" });
-        let mut text = format!("{id}  {name:<24} {rights:<7}");
+        let rights = if *read_only { "reads" } else { "writes" };
+        let mut text = format!(" {rights:<7}");
         text += &match &prefix.0[..] {
             b"" => "everything".to_owned(),
             _ => format!("`{}…`", line(prefix)),
@@ -69,6 +68,6 @@ impl Show for TokenDoc {
             let verb = if *at_ms <= now_ms() { "expired" } else { "until" };
             text += &format!(", {verb} {}", utc(*at_ms));
         }
-        writeln!(out, "{text}")
+        out.row(&[(id.as_str(), 0), ("  ", 0), (name.as_str(), 24)], &text)
     }
 }
