@@ -126,6 +126,7 @@ async fn a_token_reads_only_the_status_and_a_stranger_nothing() {
         "apps/shop/owner",
         "apps/shop/placement",
         "apps/shop/traffic",
+        "apps/shop/urls",
         "apps/shop/usage",
         "nodes",
         "zones",
