@@ -19,6 +19,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("front-ends",     Nightly, Tests,  rust::front_ends,       "[FILTER...]"),
     suite("planted",        Nightly, Tests,  rust::planted,          "[FILTER...]"),
     suite("processes",      Ci,      Tests,  rust::processes,        "[FILTER...]"),
+    suite("console-types",  Ci,      Tests,  lint::console_types,    "BINARY"),
     suite("guides",         Nightly, Tests,  e2e::guides,            "BINARY [PAGE...]"),
     suite("simulator",      Nightly, Tests,  rust::simulator,        "[FILTER...]"),
     suite("backup",         Nightly, Tests,  e2e::backup,            "BINARY"),

@@ -6,6 +6,8 @@ use crate::context::Context;
 use crate::error::{Result, ensure};
 use crate::tools;
 
+const CONSOLE: &str = "runtime-tokio/daemon/http/src/console/web";
+
 pub(crate) fn format(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "cargo fmt --all --check").run()?)
 }
@@ -53,13 +55,23 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     cmd!(sh, "python3 tests/lint/promises.py").run()?;
     cmd!(sh, "python3 tests/lint/doc_links.py").run()?;
 
-    let tsc = tools::typescript(cx)?.join(".bin/tsc");
-    let console = "runtime-tokio/daemon/http/src/console/web";
-    cmd!(sh, "{tsc} --project {console}").run()?;
     let biome = tools::npm(cx, "biome", "@biomejs/biome@2.6.13")?.join(".bin/biome");
     {
-        let _inside = sh.push_dir(console);
+        let _inside = sh.push_dir(CONSOLE);
         cmd!(sh, "{biome} ci --error-on-warnings").run()?;
     }
+    let tsc = tools::typescript(cx)?.join(".bin/tsc");
     Ok(cmd!(sh, "{tsc} --project runtime-tokio/clients/javascript --outDir {cache}/types").run()?)
+}
+
+/// Checks the console against the types of the binary's OpenAPI document.
+pub(crate) fn console_types(cx: &Context) -> Result {
+    tools::need(&["node", "python3"])?;
+    let binary = cx.binary()?;
+    // The generator needs the JavaScript API of TypeScript 5, which npm installs beside it.
+    let modules = tools::npm(cx, "openapi-typescript", "openapi-typescript@7.13.0")?;
+    let generator = modules.join(".bin/openapi-typescript");
+    cmd!(cx.sh, "python3 tests/e2e/console/console_types.py {binary} {generator}").run()?;
+    let tsc = tools::typescript(cx)?.join(".bin/tsc");
+    Ok(cmd!(cx.sh, "{tsc} --project {CONSOLE}").run()?)
 }

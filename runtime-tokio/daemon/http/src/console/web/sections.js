@@ -80,11 +80,15 @@ export const SECTIONS = IS_SECONDARY ? OF_SECONDARY_STORE : OF_NODE;
 
 /**
  * Reads a feature's document, which the node refuses if the feature is off.
- * @param {string} path
+ * @template {keyof Paths} Path
+ * @param {Path} path
  */
 function probe(path) {
-  const load = (/** @type {AbortSignal} */ signal) =>
-    get(path, signal).catch((error) => (hasStatus(error, 404, 409) ? null : Promise.reject(error)));
+  const load = async (/** @type {AbortSignal} */ signal) => {
+    /** @type {Promise<Content<Paths[Path]['get']>>} */
+    const reply = get(path, signal);
+    return reply.catch((error) => (hasStatus(error, 404, 409) ? null : Promise.reject(error)));
+  };
   const { data, error } = poll(`probe ${path}`, load, FEATURE_POLL_MS);
   if (data === undefined && !error) isProbing = true;
   return data;

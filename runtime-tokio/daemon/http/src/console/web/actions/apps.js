@@ -15,6 +15,7 @@ import { toast } from '../parts/toast.js';
  * @param {object} [document]
  */
 export async function perform(method, path, message, document) {
+  /** @type {Schemas['AppDone']} */
   const { note } = await send(method, path, document);
   return note ? `${message} Note: ${note}` : message;
 }
@@ -129,7 +130,10 @@ export function snapshot(name) {
  */
 export async function restore(name, database, atMs) {
   const path = url`/v1/apps/${name}/restore`;
-  const point = await send('POST', path, { at_ms: atMs, database }).catch((error) => {
+  /** @type {Promise<never>} Without `yes`, the node always refuses. */
+  const refusal = send('POST', path, { at_ms: atMs, database });
+  /** @type {RestorePreview} */
+  const point = await refusal.catch((error) => {
     if (hasStatus(error, 409) && error.problem.preview) return error.problem.preview;
     throw error;
   });
@@ -162,6 +166,10 @@ export function rebalance() {
     verb: 'Rebalance',
     isDestructive: true,
     command: () => quorate('app', 'rebalance'),
-    run: async () => `Applications moved: ${(await send('POST', '/v1/rebalance')).moves.length}.`,
+    run: async () => {
+      /** @type {Reply<'rebalance'>} */
+      const { moves } = await send('POST', '/v1/rebalance');
+      return `Applications moved: ${moves.length}.`;
+    },
   });
 }

@@ -24,8 +24,9 @@ const toml = () => import('../vendor/smol-toml/index.js');
  * @param {AbortSignal} [signal]
  */
 export async function readDefinition(name, signal) {
+  /** @type {Reply<'showApp'>} */
   const { definition } = await get(url`/v1/apps/${name}/definition`, signal);
-  return (await toml()).stringify({ name, ...definition });
+  return (await toml()).stringify(Object.assign({ name }, definition));
 }
 
 export function create() {

@@ -20,7 +20,7 @@ const MAX_COMMAND_CHARS = 200;
  * @property {(verb: string, operands: Bytes[], version?: Version) => string} command
  */
 
-/** @typedef {{ hex: string, tag: string, lease?: Integer }} Version */
+/** @typedef {{ hex: string, tag: string, lease?: Integer | null }} Version */
 
 /**
  * @param {KeySpace} space

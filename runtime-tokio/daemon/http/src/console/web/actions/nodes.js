@@ -17,6 +17,7 @@ export function drain({ node, apps }) {
     isDestructive: true,
     command: () => quorate('node', 'drain', name),
     run: async () => {
+      /** @type {Reply<'drainNode'>} */
       const { apps = [] } = await send('POST', url`/v1/nodes/${node}/drain`);
       if (apps.length === 0) return `${name} is drained.`;
       const text = `These applications can run nowhere else, and would stop with it: ${apps.join(', ')}.`;
@@ -161,6 +162,7 @@ export function addNode(status) {
     ],
     command: ({ role, expires }) => quorate('join-token', 'create', '--role', role, ...option('--expires', expires)),
     run: async ({ role, expires }) => {
+      /** @type {Reply<'createJoinToken'>} */
       const { token } = await send('POST', url`/v1/join-tokens?role=${role}&expires=${expires}`);
       const use = html`<p>On the new machine, save it as the file <code>token</code> and run this, with
         <code>--apps</code> if the node is to run applications:</p>${command(join)}`;

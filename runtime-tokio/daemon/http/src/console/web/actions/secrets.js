@@ -29,6 +29,7 @@ export function setSecret(known, name) {
     command: (values) => quorate('secret', 'set', nameIn(values) || 'NAME'),
     run: async (values) => {
       const path = url`/v1/secrets/${nameIn(values)}`;
+      /** @type {Reply<'setSecret'>} */
       const { done, note } = await parse(await request('PUT', path, { body: values.value }));
       return `${nameIn(values)} is ${done}${note ? `, ${note}` : ''}.`;
     },

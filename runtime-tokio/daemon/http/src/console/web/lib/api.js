@@ -106,8 +106,9 @@ export function read(path, signal) {
 
 /**
  * Parses a response, keeping the digits of counters and lease ids that a number cannot hold.
+ * @template [T=unknown]
  * @param {Response} response
- * @returns {Promise<any>}
+ * @returns {Promise<T>}
  */
 export async function parse(response) {
   /** @type {(key: string, value: unknown, context?: { source?: string }) => unknown} */
@@ -117,17 +118,21 @@ export async function parse(response) {
 }
 
 /**
+ * @template [T=unknown]
  * @param {string} path
  * @param {AbortSignal} [signal]
+ * @returns {Promise<T>}
  */
 export async function get(path, signal) {
   return parse(await read(path, signal));
 }
 
 /**
+ * @template [T=unknown]
  * @param {string} method
  * @param {string} path
  * @param {object} [document]
+ * @returns {Promise<T>}
  */
 export async function send(method, path, document) {
   const options = document && { body: JSON.stringify(document), headers: { 'Content-Type': 'application/json' } };

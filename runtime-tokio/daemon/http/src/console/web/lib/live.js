@@ -94,9 +94,10 @@ export function poll(key, load, everyMs = POLL_MS) {
 }
 
 /**
- * Polls a document of the API.
+ * Polls a document of the API. Its type is that of the variable, or of the function that shows it.
+ * @template [T=never]
  * @param {string} path
- * @returns {Live<any>}
+ * @returns {Live<T>}
  */
 export function watch(path, everyMs = POLL_MS) {
   return poll(path, (signal) => get(path, signal), everyMs);

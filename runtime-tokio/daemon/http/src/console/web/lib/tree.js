@@ -31,7 +31,7 @@ export async function listLevel(listing, { prefix, after, isFlat }, signal) {
   let limit = PAGE_ENTRIES + 1;
   for (let requests = 0; requests < MAX_REQUESTS; requests++) {
     const start = cursor && `&after_hex=${cursor}`;
-    /** @type {{ items: T[], next?: Bytes }} */
+    /** @type {Omit<Reply<'listKeys' | 'listRegistryKeys'>, 'items'> & { items: T[] }} */
     const page = await get(`${listing}prefix_hex=${prefix}${start}&limit=${limit}`, signal);
     const known = entries.length;
     for (const item of page.items) {
@@ -43,7 +43,7 @@ export async function listLevel(listing, { prefix, after, isFlat }, signal) {
       }
       cursor = folder !== undefined && folder + FOLDER_END > hex ? folder + FOLDER_END : hex;
     }
-    if (page.next === undefined) return { entries, next: '' };
+    if (page.next == null) return { entries, next: '' };
     if (toHex(page.next) > cursor) cursor = toHex(page.next);
     limit = entries.length - known > 1 ? PAGE_ENTRIES + 1 : PROBE_KEYS;
   }

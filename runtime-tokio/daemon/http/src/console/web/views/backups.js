@@ -10,6 +10,7 @@ import { html, nothing } from '../vendor/lit-html/lit-html.js';
 
 /** @param {Context} context */
 export function backupsView({ session, status }) {
+  /** @type {import('../lib/live.js').Live<BackupStatus>} */
   const live = watch('/v1/backup/schedule');
   const location = live.data?.location;
   const mirrored = status.health.mirror_backup;
@@ -54,6 +55,7 @@ function backUp(location) {
     verb: 'Back up',
     command: () => quorate('backup', 'create'),
     run: async () => {
+      /** @type {Reply<'runBackup'>} */
       const { bytes, complete, missing } = await send('POST', '/v1/backup/schedule');
       if (!complete) throw new Error(`the backup was written, but lacks: ${missing.join('; ')}`);
       return `Backed up ${size(bytes)}.`;

@@ -26,7 +26,7 @@ const ACTIONS = {
 /** @type {Record<string, string[]>} */
 const OFFERED = { running: ['kill', 'pause', 'partition'], paused: ['resume'], stopped: ['start'] };
 
-/** @typedef {{ name: string, state: string, http: string }} DevNode */
+/** @typedef {Reply<'listDevNodes'>[number]} DevNode */
 
 /** @param {Status} status */
 export function faults(status) {

@@ -12,15 +12,17 @@ import { html, nothing } from '../vendor/lit-html/lit-html.js';
 
 /** @param {Context} context */
 export function mirrorsView({ session }) {
+  /** @type {import('../lib/live.js').Live<Mirror[]>} */
   const used = watch('/v1/mirrors');
-  const host = watch('/v1/mirror', SLOW_POLL_MS).data;
-  const actions = used.data?.length > 0 && [button('Audit', audit), button('Renew leases', renew)];
+  /** @type {import('../lib/live.js').Live<MirrorHost>} */
+  const { data: host } = watch('/v1/mirror', SLOW_POLL_MS);
+  const actions = Boolean(used.data?.length) && [button('Audit', audit), button('Renew leases', renew)];
   return html`${heading({
     title: 'Mirrors',
     summary: 'A mirror keeps a store available while its members are offline.',
     actions: session.owner && actions,
   })}
-  ${panel('Mirrors of this store', loaded(used, mirrors))} ${host?.mirror ? hosted(host) : nothing}`;
+  ${panel('Mirrors of this store', loaded(used, mirrors))} ${host?.mirror ? hosted(host.mirror, host.stores) : nothing}`;
 }
 
 /** @param {Mirror[]} all */
@@ -69,8 +71,13 @@ function bucketState({ location, error, behind, damaged }) {
   );
 }
 
-/** @param {MirrorHost} host */
-function hosted({ mirror, stores }) {
+/**
+ * @param {NonNullable<MirrorHost['mirror']>} mirror
+ * @param {MirrorHost['stores']} stores
+ */
+function hosted(mirror, stores) {
+  const lease = (/** @type {MirrorHost['stores'][number]['leases'][number]} */ { owner, left_ms }) =>
+    `${nodeName(owner)} ${left_ms === null ? '(expired)' : `for ${duration(left_ms)}`}`;
   return html`<h2>Kept for others: ${size(mirror.held_bytes)} of ${size(mirror.quota_bytes)}, for ${counted(mirror.owners, 'owner')}</h2>
     ${mirror.bucket ? bucketState(mirror.bucket) : nothing}
     ${pagedTable({
@@ -80,7 +87,7 @@ function hosted({ mirror, stores }) {
       columns: [
         ['Store', (it) => html`<code>${short(it.store)}</code>`],
         ['Size', (it) => size(it.bytes)],
-        ['Leases', (it) => joined(it.leases, ({ owner, left_ms }) => `${nodeName(owner)} for ${duration(left_ms)}`)],
+        ['Leases', (it) => joined(it.leases, lease)],
       ],
     })}`;
 }

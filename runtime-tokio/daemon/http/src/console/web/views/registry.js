@@ -31,6 +31,7 @@ const COLUMNS = [
 
 /** @param {Context} context */
 export function registryView(context) {
+  /** @type {import('../lib/live.js').Live<Cluster>} */
   const live = watch('/v1/cluster');
   const isAbsent = live.data && !live.data.cluster;
   return html`${heading({

@@ -28,8 +28,8 @@ export function rolloutsView({ session }) {
  * @param {boolean} mayAct
  */
 function details({ network, installed, quorum, held, maintainers, proposals }, mayAct) {
-  /** @type {Alias[]} */
-  const aliases = watch('/v1/aliases', SLOW_POLL_MS).data ?? [];
+  /** @type {import('../lib/live.js').Live<Alias[]>} */
+  const { data: aliases = [] } = watch('/v1/aliases', SLOW_POLL_MS);
   const signer = (/** @type {string} */ id) => aliases.find((it) => it.who === id)?.name ?? short(id);
   const releases = table(proposals.toReversed(), [
     ['Release', (it) => `${it.action} ${it.version}`],

@@ -25,7 +25,7 @@ export function serviceView({ session, status, hasLeader, path }) {
     it.ttl || it.node === status.node
       ? button('Deregister', () => deregister(it), 'danger')
       : html`<small>Deregister it on ${nodeName(it.node)}, which checks it.</small>`;
-  const list = (/** @type {{ instances: ServiceInstance[] }} */ { instances }) => {
+  const list = (/** @type {Reply<'findInstances'>} */ { instances }) => {
     if (instances.length === 0) return empty('This service has no instances.');
     return pagedTable({
       label: 'Filter by node, tag or metadata',

@@ -16,13 +16,14 @@ export function servicesView({ hasLeader }) {
     ${loaded(watch('/v1/services'), list)}`;
 }
 
-/** @param {{ services: Service[] }} catalogue */
+/** @param {Reply<'listServices'>} catalogue */
 function list({ services }) {
   if (services.length === 0) return empty('No service is registered.', 'quorate service register postgres --port 5432');
   const state = (/** @type {Service} */ it) =>
     it.well === it.instances ? 'passing' : it.well > 0 ? 'warning' : 'critical';
-  /** @type {ServiceInstance[]} */
-  const instances = watch('/v1/services/instances?all=true').data?.instances ?? [];
+  /** @type {import('../lib/live.js').Live<Reply<'searchInstances'>>} */
+  const live = watch('/v1/services/instances?all=true');
+  const instances = live.data?.instances ?? [];
   const metadata = (/** @type {Service} */ { service }) =>
     instances.filter((it) => it.service === service).flatMap((it) => Object.entries(it.meta));
   return pagedTable({

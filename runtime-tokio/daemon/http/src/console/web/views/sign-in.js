@@ -23,7 +23,9 @@ export async function followLink() {
   history.replaceState(null, '', '#/overview');
   try {
     const response = await request('POST', '/console/sign-in', { headers: { Authorization: `Bearer ${code}` } });
-    saveToken((await parse(response)).token);
+    /** @type {Reply<'consoleSignIn'>} */
+    const { token } = await parse(response);
+    saveToken(token);
     refusal = '';
   } catch (error) {
     refusal = capitalized(/** @type {Error} */ (error).message);
@@ -35,7 +37,9 @@ export async function followLink() {
 export function watchSession() {
   const load = (/** @type {AbortSignal} */ signal) => {
     const token = savedToken();
-    return get(`${CONSOLE}/session`, signal).catch((error) => {
+    /** @type {Promise<Session>} */
+    const session = get(`${CONSOLE}/session`, signal);
+    return session.catch((error) => {
       // A refused token is forgotten, because the node counts and logs every attempt with it.
       if (token && token === savedToken() && needsSignIn(error)) {
         saveToken(null);

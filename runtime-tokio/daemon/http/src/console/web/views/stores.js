@@ -14,7 +14,7 @@ import { html } from '../vendor/lit-html/lit-html.js';
 export function storesView({ session }) {
   // A token is valid for only one store, and the console takes those of the main one.
   const opens = (/** @type {Store} */ it) => !it.archived && (session.owner || it.name === 'main');
-  const list = (/** @type {{ stores: Store[] }} */ { stores }) =>
+  const list = (/** @type {Reply<'listStores'>} */ { stores }) =>
     pagedTable({
       label: 'Filter by name',
       rows: stores,

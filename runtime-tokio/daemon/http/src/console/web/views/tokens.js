@@ -13,13 +13,14 @@ import { html, nothing } from '../vendor/lit-html/lit-html.js';
 const TOKENS = '/v1/stores/main/tokens';
 
 export function tokensView() {
-  const joining = watch('/v1/join-tokens', SLOW_POLL_MS).data;
+  /** @type {import('../lib/live.js').Live<JoinToken[]>} */
+  const { data: joining = [] } = watch('/v1/join-tokens', SLOW_POLL_MS);
   return html`${heading({
     title: 'Tokens',
     summary: 'An access token lets a program or a person use the API and this console.',
     actions: button('New token', create, 'primary'),
   })}
-  ${loaded(watch(TOKENS, SLOW_POLL_MS), accessTokens)} ${joining?.length > 0 ? joinTokens(joining) : nothing}`;
+  ${loaded(watch(TOKENS, SLOW_POLL_MS), accessTokens)} ${joining.length > 0 ? joinTokens(joining) : nothing}`;
 }
 
 /** @param {Token[]} tokens */
@@ -95,6 +96,7 @@ function create() {
         write_only: access === 'write-only',
         admin: access === 'admin',
       };
+      /** @type {Reply<'createToken'>} */
       const { token } = await send('POST', TOKENS, { name, prefix, expires: expires || undefined, ...rights });
       return revealed('Access token', token);
     },

@@ -41,7 +41,7 @@ function zone(
       'State',
       (it) => (it.whole && it.current ? badge('current', 'good') : badge(it.whole ? 'behind' : 'incomplete', 'warn')),
     ],
-    ['Lag', (it) => (it.lag_ms === undefined ? NONE : `at most ${duration(it.lag_ms)}`)],
+    ['Lag', (it) => (it.lag_ms == null ? NONE : `at most ${duration(it.lag_ms)}`)],
     copies.some((it) => it.why) && ['Problem', (it) => sentence(it.why ?? '')],
   ]);
   const content = [
@@ -70,7 +70,11 @@ function invite(apps) {
     verb: 'Create ticket',
     fields: [{ name: 'name', label: 'Application', options: apps.map((it) => [it.name, it.name]) }],
     command: ({ name }) => quorate('zone', 'invite', name),
-    run: async ({ name }) => revealed('Zone ticket', (await send('POST', url`/v1/zones/${name}/invite`)).ticket),
+    run: async ({ name }) => {
+      /** @type {Reply<'inviteZone'>} */
+      const { ticket } = await send('POST', url`/v1/zones/${name}/invite`);
+      return revealed('Zone ticket', ticket);
+    },
   });
 }
 
@@ -81,7 +85,11 @@ function follow() {
     verb: 'Follow',
     fields: [{ name: 'ticket', label: 'Zone ticket' }],
     command: () => quorate('zone', 'follow', 'TICKET'),
-    run: async ({ ticket }) => `Following ${(await send('POST', '/v1/zone/follow', { ticket: ticket.trim() })).name}.`,
+    run: async ({ ticket }) => {
+      /** @type {Reply<'followZone'>} */
+      const { name } = await send('POST', '/v1/zone/follow', { ticket: ticket.trim() });
+      return `Following ${name}.`;
+    },
   });
 }
 

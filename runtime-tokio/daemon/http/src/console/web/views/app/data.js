@@ -36,9 +36,7 @@ let range = { startMs: 0, endMs: 0 };
  */
 export function dataTab(app, context) {
   // The status of a stopped application lists no databases.
-  const show = (
-    /** @type {{ definition: { database?: object, files?: unknown[], volume?: object } }} */ { definition },
-  ) => {
+  const show = (/** @type {Reply<'showApp'>} */ { definition }) => {
     const names = app.databases?.map((it) => it.name) ?? Object.keys(definition.database ?? {});
     const hasFiles = Boolean(definition.files?.length || Object.keys(definition.volume ?? {}).length);
     if (names.length === 0 && !hasFiles) return empty('It has no replicated volume, database or files.');
@@ -129,6 +127,7 @@ function timeline(atMs, moves) {
 
 /** @param {string} name */
 function snapshots(name) {
+  /** @type {import('../../lib/live.js').Live<Snapshots>} */
   const live = watch(url`/v1/apps/${name}/snapshots`, SNAPSHOT_POLL_MS);
   if (!live.data && hasStatus(live.error, 409)) return panel('Snapshots', empty(sentence(live.error.message)));
   const show = (/** @type {Snapshots} */ { snapshots, damaged, location }) => {

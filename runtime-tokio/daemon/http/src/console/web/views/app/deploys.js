@@ -10,7 +10,7 @@ import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 
 /** @param {App} app */
 export function deploysTab({ name }) {
-  const show = (/** @type {{ deploys: Deploy[] }} */ { deploys }) =>
+  const show = (/** @type {Reply<'listDeploys'>} */ { deploys }) =>
     deploys.length > 0 ? history(deploys) : empty('Its next change begins the history.', 'quorate deploy');
   return panel('Deploys', loaded(watch(url`/v1/apps/${name}/deploys`), show));
 }

@@ -20,7 +20,7 @@ const LOGS = [
 const COLOURS = /\\u\{1b\}\[[\d;?]*[A-Za-z]/g;
 
 /** @typedef {{ node: string, text: string, atMs?: number, tone?: Tone, isOpen?: boolean }} Line */
-/** @typedef {{ node: string, text: Bytes, times_ms?: number[], note?: string }} Output */
+/** @typedef {Reply<'appLogs'>[number]} Output */
 
 /** @type {Line[] | undefined} */
 let frozen;

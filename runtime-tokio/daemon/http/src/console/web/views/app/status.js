@@ -61,11 +61,10 @@ function addresses({ name }, { status }) {
 /** @param {App} app */
 function instances({ instances, down = [] }) {
   const lost = down.filter((node) => !instances.some((it) => it.node === node));
+  /** @type {(node: string) => Instance} */
+  const unreachable = (node) => ({ node, state: 'unreachable', current: true, failures: 0, since_ms: 0 });
   /** @type {Instance[]} */
-  const rows = [
-    ...instances,
-    ...lost.map((node) => ({ node, state: 'unreachable', current: true, failures: 0, since_ms: 0 })),
-  ];
+  const rows = [...instances, ...lost.map(unreachable)];
   if (rows.length === 0) return panel('Instances', empty('No node has an instance.'));
   return panel(
     'Instances',
@@ -181,9 +180,9 @@ function databases({ databases = [] }) {
       table(copies, [
         ['Replica', (it) => nodeLink(it.node)],
         ['State', (it) => badge(it.state)],
-        ['Lag', (it) => (it.lacks === undefined ? NONE : counted(it.lacks, 'change'))],
-        volumes !== undefined && ['On disk', (it) => (it.image_bytes === undefined ? NONE : size(it.image_bytes))],
-        volumes !== undefined && ['History', (it) => (it.history_bytes === undefined ? NONE : size(it.history_bytes))],
+        ['Lag', (it) => (it.lacks == null ? NONE : counted(it.lacks, 'change'))],
+        volumes !== undefined && ['On disk', (it) => (it.image_bytes == null ? NONE : size(it.image_bytes))],
+        volumes !== undefined && ['History', (it) => (it.history_bytes == null ? NONE : size(it.history_bytes))],
         copies.some((it) => it.progress) && ['Progress', (it) => it.progress ?? NONE],
         copies.some((it) => it.why) && [
           'Problem',

@@ -16,8 +16,8 @@ import { MAX_CELL_CHARS } from './value.js';
 /** @param {Context} context */
 export function lockLookup({ session, query, hasLeader }) {
   const name = query.get('q') ?? '';
+  /** @type {import('../../lib/live.js').Live<LockState> | undefined} */
   const live = name && hasLeader ? watch(`/v1/registry/name?name_hex=${toHex(name)}`) : undefined;
-  /** @type {LockState['holder'] | undefined} */
   const holder = live?.data?.holder;
   /** @type {unknown} */
   let content = empty(html`Enter a name. The <a href=${href(['status'])}>status view</a> lists the locks.`);

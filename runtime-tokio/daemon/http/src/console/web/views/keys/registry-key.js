@@ -64,11 +64,11 @@ async function earlierValues(hex, latest) {
   const keys = { start: { hex }, end: { hex: `${hex}00` } };
   for (let item = latest; item.version > 1 && items.length < MAX_VERSIONS; items.push(item)) {
     const query = { read: 'local', select: { keys, revision: item.mod_revision - 1 } };
+    /** @type {Promise<Reply<'readRegistryRange'>>} */
+    const reply = send('POST', '/v1/registry/range', query);
     // 412: the revision was compacted.
-    const [found] = await send('POST', '/v1/registry/range', query).catch((error) =>
-      hasStatus(error, 412) ? [] : Promise.reject(error),
-    );
-    if (found?.key === undefined) break;
+    const [found] = await reply.catch((error) => (hasStatus(error, 412) ? [] : Promise.reject(error)));
+    if (!found || !('key' in found)) break;
     item = found;
   }
   return items;

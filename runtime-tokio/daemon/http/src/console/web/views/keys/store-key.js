@@ -20,7 +20,7 @@ const WRITE_COLUMNS = [
   ['Written', (it) => time(it.written_ms)],
   ['By', (it) => nodeLink(it.author)],
   ['Change', (it) => it.change.replaceAll('_', ' ')],
-  ['Value', (it) => (it.value === undefined ? NONE : html`<code>${valueText(it.value, MAX_CELL_CHARS)}</code>`)],
+  ['Value', (it) => (it.value == null ? NONE : html`<code>${valueText(it.value, MAX_CELL_CHARS)}</code>`)],
 ];
 
 /**
@@ -30,6 +30,7 @@ const WRITE_COLUMNS = [
  */
 export function storeKey(space, hex, mayWrite) {
   const live = poll(`${space.path} ${hex}`, (signal) => load(space, hex, signal));
+  /** @type {import('../../lib/live.js').Live<Reply<'historyByQuery'>>} */
   const history = watch(`${space.path}/history?key_hex=${hex}&limit=${MAX_WRITES}`);
   return html`${trail(space, hex)}
     ${loaded(live, ({ item, version, heads }) => [
@@ -54,8 +55,8 @@ async function load(space, hex, signal) {
   const tag = (response.headers.get('quorate-etag') ?? '').replaceAll('"', '');
   /** @type {StoreKey} */
   const item = await parse(response);
-  /** @type {StoreWrite[]} */
-  const heads = item.conflict ? (await get(`${space.path}/heads?key_hex=${hex}`, signal)).items : [];
+  /** @type {Reply<'headsByQuery'>} */
+  const { items: heads } = item.conflict ? await get(`${space.path}/heads?key_hex=${hex}`, signal) : { items: [] };
   return { item, version: { hex, tag }, heads };
 }
 
