@@ -55,7 +55,7 @@ fn a_mirror_that_is_full_or_has_lost_the_store_needs_attention() {
     assert!(mirror("entries", json!(2)).ok && mirror("leaving", json!(true)).ok);
     for (name, value, expected) in [
         ("lacks", json!(3), "is missing 3 entries"),
-        ("lost", json!("evicted"), "lost the store: evicted"),
+        ("lost", json!("no lease"), "lost the store: no lease"),
         ("refusal", json!("no room"), "refuses the store: no room"),
         ("linked", json!(false), "unreachable"),
     ] {

@@ -118,7 +118,11 @@ export function snapshot(name) {
     text: 'Its definition, databases and files are copied to its snapshot location. It keeps running.',
     verb: 'Take snapshot',
     command: () => quorate('app', 'snapshot', 'create', name),
-    run: () => perform('POST', url`/v1/apps/${name}/snapshots`, 'The snapshot was taken.'),
+    run: async () => {
+      /** @type {Schemas['CreatedDoc']} */
+      const { notes = [] } = await send('POST', url`/v1/apps/${name}/snapshots`);
+      return ['The snapshot was taken.', ...notes].join(' ');
+    },
   });
 }
 
