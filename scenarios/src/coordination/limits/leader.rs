@@ -26,7 +26,7 @@ const KEEP_VALUES: u64 = 32;
 
 /// Returns a node that has founded a cluster and leads it.
 pub(super) fn alone(cx: Cx) -> Result<(NodeHarness, Ballot), String> {
-    let mut bench = NodeHarness::new(Cluster::new(Config::default()), cx);
+    let mut bench = NodeHarness::new(Cluster::new(Config::default()).rising_on_request(), cx);
     bench.step(Input::Start);
     bench.command(Command::Init { ticket: 0 });
     bench.waits(1_000);
