@@ -4,9 +4,11 @@ A machine has its own processes, `/run` and `/srv`, so a kill also ends its cont
 """
 
 import json
+import os
 import shlex
+import signal
 import subprocess
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -16,6 +18,7 @@ from quorate_harness.engines import SHARED_STATE, Engine
 from quorate_harness.machines import CLIENT, Lan, ip_of, lan, prepare
 from quorate_harness.namespaces import sandbox
 from quorate_harness.process import attempt
+from quorate_harness.waiting import TIMEOUT_S
 
 __all__ = ["NAME", "PORT", "lan", "prepare"]
 
@@ -59,6 +62,16 @@ class Site(Cluster):
         super().kill(machine)
         if self.engines:
             self.lan.reset_network(machine)
+
+    def shut_down(self, machine: int) -> None:
+        """Stops a machine's node as a service manager would, and then the rest of the machine."""
+        arguments = [os.fsencode(it) for it in super().command(machine)[1:]]
+        for process in self.lan.processes(machine):
+            with suppress(OSError):
+                if Path(f"/proc/{process}/cmdline").read_bytes().split(b"\0")[1:-1] == arguments:
+                    os.kill(process, signal.SIGTERM)
+        self._nodes[machine].wait(TIMEOUT_S)
+        self.kill(machine)
 
     def load_image(self, machine: int, archive: Path) -> None:
         """Gives one machine an image, as if it had been built there."""
