@@ -42,7 +42,7 @@ pub(in crate::cli) async fn application(data: &Path, given: Option<Name>) -> Res
                 && definition_of(data, &name)
                     .await?
                     .and_then(|it| it.stack)
-                    .is_some_and(|stack| checkout.has_deployed(&stack));
+                    .is_some_and(|stack| checkout.identifies(&stack));
         found.extend(is_own.then_some(name));
     }
 

@@ -81,6 +81,11 @@ impl Checkout {
     /// clone has no root commit, and the original repository has no `origin` remote.
     #[must_use]
     pub fn repository_ids(&self) -> Vec<String> {
+        self.root_and_origin().into_iter().flatten().collect()
+    }
+
+    /// Returns the IDs of the repository's root commit and of its `origin` remote.
+    fn root_and_origin(&self) -> [Option<String>; 2] {
         let ask = |words: &[&str]| line(&self.directory, words).filter(|_| self.is_repository());
         let inside = ask(&["rev-parse", "--show-prefix"]).unwrap_or_default();
         // The host, the user and the protocol depend on who has cloned it.
@@ -88,8 +93,8 @@ impl Checkout {
             let url = url.trim_end_matches('/').trim_end_matches(".git");
             url.rsplit(['/', ':']).take(2).collect::<Vec<_>>().join("/")
         });
-        let ids = [ask(&["rev-list", "--max-parents=0", "HEAD"]), origin].into_iter().flatten();
-        ids.map(|it| fingerprint(format!("{it}\n{inside}").as_bytes())).collect()
+        let ids = [ask(&["rev-list", "--max-parents=0", "HEAD"]), origin];
+        ids.map(|id| id.map(|it| fingerprint(format!("{it}\n{inside}").as_bytes())))
     }
 
     /// Returns whether a stack was deployed from this directory, or from another clone of its repository.
@@ -99,6 +104,15 @@ impl Checkout {
             known.contains(&self.path_id())
                 || self.repository_ids().iter().any(|it| known.contains(it))
         })
+    }
+
+    /// Like [`has_deployed`](Self::has_deployed), for a command that has no project's name to compare. Projects from
+    /// one template share their root commit, and a path may be reused, so neither is enough by itself.
+    #[must_use]
+    pub fn identifies(&self, stack: &Stack) -> bool {
+        let known = stack.options.get(DIRECTORIES).map_or_default(Vec::as_slice);
+        let [root, origin] = self.root_and_origin();
+        is_identified(known, &self.path_id(), root.as_ref(), origin.as_ref())
     }
 
     /// Returns the absolute form of a path as a Compose file would give it.
@@ -132,6 +146,18 @@ impl Checkout {
     }
 }
 
+fn is_identified(
+    known: &[String],
+    path: &str,
+    root: Option<&String>,
+    origin: Option<&String>,
+) -> bool {
+    match origin {
+        Some(origin) => known.contains(origin),
+        None => known.iter().any(|it| it == path) && root.is_none_or(|root| known.contains(root)),
+    }
+}
+
 fn fingerprint(bytes: &[u8]) -> String {
     blake3::hash(bytes).to_hex()[..12].to_owned()
 }
@@ -145,4 +171,26 @@ fn git(directory: &Path, words: &[&str]) -> Option<Vec<u8>> {
 
 fn line(directory: &Path, words: &[&str]) -> Option<String> {
     Some(String::from_utf8(git(directory, words)?).ok()?.trim_end_matches('\n').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_project_from_the_same_template_or_path_is_not_identified() {
+        let known = ["path", "root", "origin"].map(str::to_owned);
+        for (path, root, origin, expected) in [
+            ("other", "root", Some("origin"), true),
+            ("path", "root", None, true),
+            ("other", "root", Some("other"), false),
+            ("other", "root", None, false),
+            ("path", "root", Some("other"), false),
+            ("path", "other", None, false),
+        ] {
+            let (root, origin) = (root.to_owned(), origin.map(str::to_owned));
+            let found = is_identified(&known, path, Some(&root), origin.as_ref());
+            assert_eq!(found, expected, "{path} {root} {origin:?}");
+        }
+    }
 }
