@@ -23,6 +23,9 @@ const PHRASES: &[(&str, &str)] = &[
     ("other members are connected", "other servers are connected"),
 ];
 
+/// A program's own output follows these words. It must stay as it is, so the rest of the message does.
+const BEFORE_OUTPUT: &[&str] = &["exited with", "was killed"];
+
 /// After these words, and at the start of a clause, `node` is a machine. Elsewhere it may be a program.
 const DETERMINERS: &[&str] = &[
     "a",
@@ -69,6 +72,8 @@ pub(super) fn reword(messages: Vec<&mut String>) {
 }
 
 fn for_servers(text: &str) -> String {
+    let end = BEFORE_OUTPUT.iter().filter_map(|words| text.find(words)).min();
+    let (text, rest) = text.split_at(end.unwrap_or(text.len()));
     let text = PHRASES.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new));
 
     let mut reworded = String::with_capacity(text.len());
@@ -82,7 +87,7 @@ fn for_servers(text: &str) -> String {
         is_quoted ^= piece.matches('`').count() % 2 == 1;
         previous = word.to_lowercase();
     }
-    reworded
+    reworded + rest
 }
 
 /// Both words have the punctuation that follows them.
@@ -125,6 +130,7 @@ mod tests {
     fn programs_names_and_commands_stay() {
         for text in [
             "sh: node: not found",
+            "it exited with code 1: relation nodes does not exist, restart the node",
             "cannot run node in the image node:26",
             "the service `node` has failed, and so has `the nodes`",
             "run: quorate node uncordon a",
