@@ -132,10 +132,11 @@ fn write(at: &Moment<'_>, app: Option<(App, Option<Update>)>, deploy: Option<Dep
 
 /// Decides what becomes of a version whose application is stopped before its deploy has ended.
 fn on_stop(at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
-    if deploy.kind != Kind::Deploy {
-        return Next::Wait(None);
-    }
-    if !deploy.is_unattended {
+    // Nobody would learn of the rollback of an applied version, and the next start would run one that the operator
+    // has replaced. So its trial continues at that start, unless another deploy waits for it.
+    let is_awaited = !deploy.is_unattended
+        || at.view.deploys(at.name).any(|later| later.phase == Phase::Fetching);
+    if deploy.kind == Kind::Deploy && is_awaited {
         return give_up(
             at,
             app,
@@ -143,12 +144,7 @@ fn on_stop(at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
             Cause::new("an operator has stopped the application"),
         );
     }
-
-    // Nobody would learn of a rollback, and the next start would run a version that the operator has replaced.
-    // So it counts as applied to a stopped application.
-    let update = at.view.update(at.name).cloned();
-    let update = update.map(|it| Update { phase: update::Phase::Complete, ..it });
-    write(at, Some((app.clone(), update)), Some(Deploy { kind: Kind::Apply, ..deploy.clone() }))
+    Next::Wait(None)
 }
 
 fn end(at: &Moment<'_>, deploy: &Deploy, phase: Phase) -> Deploy {

@@ -62,7 +62,7 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Irreversible(why) | Refusal::Unstartable(why) => write!(f, "was not changed: {why}"),
             Refusal::NoEarlierVersion => f.write_str(
-                "has no earlier definition: use `quorate app apply FILE` for another version",
+                "has no earlier definition: use `quorate deploy` for another version",
             ),
             Refusal::RolledBack => f.write_str(
                 "is already rolled back: for another version, give its number from `quorate app history`",

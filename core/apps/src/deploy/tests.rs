@@ -118,6 +118,13 @@ impl World {
         Ok(())
     }
 
+    fn set_stopped(&mut self, stopped: bool) {
+        let app = App { stopped, ..self.app().clone() };
+        let update = self.view.update(&name()).cloned();
+        self.write(&Change { app: Some((app, update)), ..Change::new(&name()) });
+        self.settle();
+    }
+
     fn app(&self) -> &App {
         self.view.app(&name()).unwrap()
     }
@@ -213,28 +220,52 @@ fn an_apply_replaces_the_deploys_that_wait() {
 }
 
 #[test]
-fn a_stop_keeps_an_applied_version_and_cancels_a_deployed_one() {
-    for (is_applied, expected) in [(true, "two"), (false, "one")] {
+fn a_stop_pauses_the_trial_of_an_applied_version() {
+    for (program, expected, outcome) in
+        [("two", "two", Phase::Ready), ("bad", "one", Phase::Failed)]
+    {
         let mut world = World::default();
         world.deploy("one");
+        world.apply(&version(program)).unwrap();
+        world.set_stopped(true);
+        world.set_stopped(false);
+
+        assert!(world.app().runs() && world.app().definition == version(expected));
+        assert_eq!(world.phases()[1], outcome);
+    }
+}
+
+#[test]
+fn a_paused_trial_holds_up_no_later_version() {
+    for is_applied in [false, true] {
+        let mut world = World::default();
+        world.deploy("one");
+        world.apply(&version("bad")).unwrap();
+        world.set_stopped(true);
         if is_applied {
-            world.apply(&version("two")).unwrap();
+            world.apply(&version("three")).unwrap();
+            world.set_stopped(false);
         } else {
-            world.enqueue(&version("two")).unwrap();
-            while world.app().definition != version("two") {
-                assert!(world.step());
-            }
+            world.deploy("three");
         }
 
-        for stopped in [true, false] {
-            let app = App { stopped, ..world.app().clone() };
-            let update = world.view.update(&name()).cloned();
-            world.write(&Change { app: Some((app, update)), ..Change::new(&name()) });
-            world.settle();
-        }
-        assert_eq!(world.app().definition, version(expected));
-        assert_eq!(world.phases()[1], if is_applied { Phase::Ready } else { Phase::Failed });
+        assert!(world.app().runs() && world.app().definition == version("three"));
+        assert_eq!(world.phases().last(), Some(&Phase::Ready));
     }
+}
+
+#[test]
+fn a_stop_cancels_a_deploy() {
+    let mut world = World::default();
+    world.deploy("one");
+    world.enqueue(&version("two")).unwrap();
+    while world.app().definition != version("two") {
+        assert!(world.step());
+    }
+    world.set_stopped(true);
+
+    assert_eq!(world.app().definition, version("one"));
+    assert_eq!(world.phases()[1], Phase::Failed);
 }
 
 #[test]
