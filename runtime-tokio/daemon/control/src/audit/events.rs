@@ -29,6 +29,7 @@ struct Seen {
 
 pub(super) async fn observe(handles: &NodeHandles) {
     let (started_ms, mut led, mut seen) = (now_ms(), None, BTreeMap::<Name, Seen>::new());
+    let mut level = None;
     let record = |action, subject| log(handles, Audit { action, subject, frequent: false });
     loop {
         sleep(POLL_INTERVAL).await;
@@ -38,6 +39,13 @@ pub(super) async fn observe(handles: &NodeHandles) {
         {
             record("elect leader", format!("epoch {}", status.ballot.number)).await;
         }
+        if let Ok(levels) = handles.node.cluster().levels().await
+            && levels.members.len() > 1
+            && level.replace(levels.cluster).is_some_and(|earlier| earlier < levels.cluster)
+        {
+            tracing::info!(level = levels.cluster, "the cluster's feature level has risen");
+        }
+
         let (Some(apps), Some(logs)) = (&handles.apps, &handles.logs) else { continue };
         for (name, report) in apps.here().into_iter().filter(|(_, it)| it.state == State::Ready) {
             let seen = seen.entry(name.clone()).or_default();
