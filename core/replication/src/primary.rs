@@ -363,6 +363,13 @@ impl Replication {
         }
     }
 
+    /// Removes the members that are not connected without waiting for a commit to time out, unless too
+    /// few would remain.
+    pub(crate) fn remove_absent_members(&mut self, step: &mut StepContext<'_>) {
+        let Role::Primary(Primary { durable, .. }) = self.role else { return };
+        self.shrink_in_sync_set(step, |acked| acked >= durable);
+    }
+
     /// Shrinks the in-sync set to the replicas whose acknowledged change number satisfies
     /// `will_do`, unless too few would remain.
     pub(crate) fn shrink_in_sync_set(

@@ -11,7 +11,7 @@ use crate::tree::Leaf;
 
 /// What a discarded block adds to a batch's weight. It has no data, but the history may have to save
 /// what it replaces.
-const DISCARD_WEIGHT: usize = BLOCK_BYTES / 4;
+pub(crate) const DISCARD_WEIGHT: usize = BLOCK_BYTES / 4;
 
 /// A leaf with its new checksums, and the data of its changed blocks. Zeros have no data.
 #[derive(Clone, Debug, PartialEq, Eq)]

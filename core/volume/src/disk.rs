@@ -5,6 +5,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
+use quorate_machine::NodeId;
+
 /// A file of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -58,7 +60,7 @@ pub enum Error {
     /// The primary's change does not lead to the checksum that it states.
     #[error("it differs from the primary, and is compared with it")]
     Diverged,
-    /// The history does not have this restore point, or no view has this ID.
+    /// The history does not have this restore point.
     #[error("this node no longer has the state at that time")]
     NoPoint(u64),
     /// Another primary or another replacement has come before a replacement could finish.
@@ -67,6 +69,43 @@ pub enum Error {
     /// The source of a copy has failed, or no longer answers.
     #[error("the transfer was interrupted, and is continued later")]
     Interrupted,
+    /// The view was closed, because the disk needed the space of its history.
+    #[error(
+        "the state that was being read has given way, because the disk is short of space: free \
+         some, and try again"
+    )]
+    GaveWay,
+    /// A replacement does not fit beside the contents that it replaces. They are unchanged.
+    #[error(
+        "the old contents are kept until the new ones are complete, which needs {} MB of free \
+         space, and this node's disk has {} MB: free some, and try again",
+        .needed.div_ceil(1_000_000),
+        .free / 1_000_000
+    )]
+    NoRoom {
+        /// The free space that it needs, in bytes.
+        needed: u64,
+        /// The free space with that of the history which could give way, in bytes.
+        free: u64,
+    },
+    /// Likewise on a standby that writes need.
+    #[error(
+        "the old contents are kept until the new ones are complete, which needs {} MB of free \
+         space on node {} too: free some there, and try again",
+        .needed.div_ceil(1_000_000),
+        .node.short()
+    )]
+    NoRoomOnStandby {
+        /// The standby.
+        node: NodeId,
+        /// The free space that it needs, in bytes.
+        needed: u64,
+    },
+    /// The replica has given its outdated contents up.
+    #[error(
+        "its disk has no space for both its outdated copy and the current one, so it starts anew"
+    )]
+    Discarded,
 }
 
 /// The files of one replica. A missing file is like an empty one.
@@ -92,6 +131,8 @@ pub trait Disk {
     fn remove(&mut self, file: File) -> Result<(), Error>;
     /// Returns the numbers of the [`File::Undo`] files, in ascending order.
     fn undo_files(&mut self) -> Result<Vec<u64>, Error>;
+    /// Returns the disk's free space, in bytes.
+    fn free(&mut self) -> Result<u64, Error>;
 }
 
 /// Prefixes a small record with its length and checksum.

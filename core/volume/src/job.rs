@@ -66,8 +66,17 @@ pub(crate) enum Snapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    Peer(NodeId),
-    Local(Source),
+    /// A transfer. The flag is set if the replica is outside the in-sync set, and catches up.
+    Peer(NodeId, bool),
+    /// Contents from this node, which this standby must be able to take too.
+    Local(Source, Option<Spare>),
+}
+
+/// How much a standby's disk can take beside the volume's present contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Spare {
+    pub(crate) node: NodeId,
+    pub(crate) bytes: u64,
 }
 
 /// A result of a [`Job`], for [`Replica::on_done`](crate::Replica::on_done).

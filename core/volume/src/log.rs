@@ -27,8 +27,15 @@ const MAX_LOG_BYTES: u64 = 256 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) record: Record,
-    /// Whether the record makes the image's replaced contents the replica's own.
+    /// Whether the record makes the image's replaced contents the replica's own. With
+    /// [`Record::Lost`], those are empty: recovery discards the image.
     pub(crate) adopts_image: bool,
+}
+
+impl Entry {
+    pub(crate) fn discards_image(&self) -> bool {
+        self.adopts_image && self.record == Record::Lost
+    }
 }
 
 /// A place in the log: the generation, and the offset in its file.

@@ -22,6 +22,8 @@ pub enum Message {
     Have(u32, Bytes),
     /// The size that the sender's image can reach, in bytes. See [`capacity`](crate::capacity).
     Room(u64),
+    /// An offer of space, and what the sender has withheld. A node of 0.3.0 is never sent one.
+    Promise(crate::promise::Note),
 }
 
 /// A request of a replica that is catching up. It descends the source's tree wherever that differs.

@@ -69,7 +69,7 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
     }
 
     // Decide from the records whether the contents still count.
-    let before = found.unwrap_or_default();
+    let mut before = found.unwrap_or_default();
     let mut machine = restore(options.config, &before.replica, &entries);
     let mut is_lost = machine.replication().is_lost() || damaged.is_some();
     let mut replica = ReplicaState {
@@ -83,19 +83,16 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
         !is_last && !set.members.iter().eq([&cx.me])
     });
 
+    // The log keeps this entry until the new checkpoint is durable, so a crash only repeats the work.
+    if entries.iter().any(Entry::discards_image) {
+        discard_contents(disk)?;
+        entries.clear();
+        before = Checkpoint::default();
+    }
+
     let mut store = Store::open(disk, before.clone())?;
     let is_short = disk.size(File::Image)? < before.image_bytes;
-    let is_adopted = entries.iter().any(|entry| entry.adopts_image);
-    let is_interrupted = before.is_replacing && !is_adopted;
-    bug!(adopted_image_is_rolled_back => let is_interrupted = before.is_replacing);
-
-    if is_interrupted {
-        match store.undo_replacement(disk) {
-            // The checksums below show what that has done to the image.
-            Err(Error::Damaged(_)) => {}
-            undone => undone?,
-        }
-    }
+    undo_if_interrupted(disk, &mut store, &entries)?;
 
     let batch = redo(disk, &entries)?;
     store.apply(disk, &batch)?;
@@ -122,6 +119,33 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
     store.commit(disk, Checkpoint { generation, replica, root, ..Checkpoint::default() })?;
     let log = Log::create(disk, generation)?;
     Ok(Opened { replica: Replica::new(machine, log, store.totals.clone()), store, damaged })
+}
+
+fn discard_contents(disk: &mut dyn Disk) -> Result<(), Error> {
+    for point in disk.undo_files()? {
+        disk.remove(File::Undo(point))?;
+    }
+    [File::Index, File::Checksums, File::Image].into_iter().try_for_each(|it| disk.resize(it, 0))
+}
+
+/// Rolls back a replacement that the log has not adopted.
+fn undo_if_interrupted(
+    disk: &mut dyn Disk,
+    store: &mut Store,
+    entries: &[Entry],
+) -> Result<(), Error> {
+    let is_adopted = entries.iter().any(|entry| entry.adopts_image);
+    let is_interrupted = store.checkpoint.is_replacing && !is_adopted;
+    bug!(adopted_image_is_rolled_back => let is_interrupted = store.checkpoint.is_replacing);
+    if !is_interrupted {
+        return Ok(());
+    }
+
+    match store.undo_replacement(disk) {
+        // The checksums show later what that has done to the image.
+        Err(Error::Damaged(_)) => Ok(()),
+        undone => undone,
+    }
 }
 
 fn restore(config: Config, state: &ReplicaState, entries: &[Entry]) -> ReplicaMachine {

@@ -2,11 +2,13 @@
 //! the last checkpoint.
 
 mod device;
+mod promises;
 mod repair;
 mod replace;
+mod room;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use quorate_machine::{Cx, Effect, Input, Machine, NodeId, Time, earliest};
@@ -27,6 +29,7 @@ pub use repair::Damage;
 use repair::Repairs;
 pub use replace::Install;
 use replace::Replacing;
+use room::Rooms;
 
 /// Size of the log or of the changes in memory from which a checkpoint starts, in bytes. If the previous
 /// one is still running, writes wait.
@@ -100,8 +103,9 @@ pub struct Replica {
     repairs: Repairs,
     /// The views to open after the next checkpoint.
     snapshots: Vec<Snapshot>,
-    /// The size that the image of each connected replica can reach.
-    rooms: BTreeMap<NodeId, u64>,
+    rooms: Rooms,
+    /// The space that the replicas have offered each other.
+    promises: crate::promise::Promises,
     closing: Closing,
 }
 
@@ -124,7 +128,8 @@ impl Replica {
             replacing: Replacing::default(),
             repairs: Repairs::default(),
             snapshots: Vec::new(),
-            rooms: BTreeMap::new(),
+            rooms: Rooms::default(),
+            promises: <_>::default(),
             closing: Closing::No,
         }
     }
@@ -179,9 +184,10 @@ impl Replica {
     /// Handles the start or the end of a connection to another replica.
     pub fn on_link(&mut self, io: &mut Io<'_>, peer: NodeId, up: bool) -> Result<(), Error> {
         self.step(io, Input::Link { peer, up })?;
+        self.rooms.on_link(peer, up);
         if !up {
             self.snapshots.retain(|it| !matches!(it, Snapshot::Peer(of, ..) if *of == peer));
-            self.rooms.remove(&peer);
+            self.promises.on_closed(peer);
             io.start(Work::Disconnected(peer));
             self.fail_transfer_from(io, peer)?;
         }
@@ -198,7 +204,7 @@ impl Replica {
         match message {
             _ if self.closing != Closing::No => return Ok(()),
             Message::Replication(message) => {
-                let message = self.unless_partial(message);
+                let message = self.unless_partial(io.cx.now, message);
                 self.step(io, Input::Message { from, message })?;
             }
             Message::Request(id, Request::Open) => {
@@ -212,7 +218,11 @@ impl Replica {
             Message::Response(id, response) => self.on_response(io, from, id, response),
             Message::Want(block, sum) => self.on_want(io, from, block, sum)?,
             Message::Have(block, data) => self.on_have(io, block, data)?,
-            Message::Room(bytes) => drop(self.rooms.insert(from, bytes)),
+            Message::Room(bytes) => {
+                self.rooms.of_peers.insert(from, bytes);
+                self.promises.on_room(from, bytes);
+            }
+            Message::Promise(note) => self.promises.on_note(from, note),
         }
         self.settle(io)
     }
@@ -226,7 +236,7 @@ impl Replica {
         message: Message,
     ) -> Result<(), Error> {
         match message {
-            Message::Replication(_) | Message::Room(_) => Ok(()),
+            Message::Replication(_) | Message::Room(_) | Message::Promise(_) => Ok(()),
             message => self.on_message(io, from, message),
         }
     }
@@ -242,15 +252,6 @@ impl Replica {
             Report::Send(to, message) => io.send(to, message),
         }
         self.settle(io)
-    }
-
-    /// Tells the other replicas what size this one's image can reach. Returns the size that every
-    /// connected member of the in-sync set can reach.
-    pub fn share_room(&self, io: &mut Io<'_>, own: u64) -> u64 {
-        let copy = self.machine.replication();
-        copy.peers().for_each(|peer| io.send(*peer, Message::Room(own)));
-        let members = copy.registered().in_sync.iter().flat_map(|set| &set.members);
-        members.filter_map(|member| self.rooms.get(member)).copied().fold(own, u64::min)
     }
 
     /// Records a restore point of the current state, and opens a view of it under the ID `id`. An
@@ -379,6 +380,7 @@ impl Replica {
         self.device.check_invariants(self.log.appended);
         self.replacing.check_invariants();
         self.repairs.check_invariants();
+        self.rooms.check_invariants();
 
         // The queue can be long, so only its ends are compared.
         let first = self.held.front().map_or(0, |(entries, _)| *entries);

@@ -6,6 +6,7 @@
 
 mod history;
 mod replace;
+mod room;
 mod transfer;
 mod view;
 
@@ -46,6 +47,8 @@ pub struct Store {
     /// Invariant: each of these peers has a view.
     outgoing: BTreeMap<NodeId, Outgoing>,
     incoming: Option<Incoming>,
+    /// Whether the history had to give way for space when it was last maintained.
+    needs_space: bool,
 }
 
 impl Store {
@@ -61,6 +64,7 @@ impl Store {
             views: BTreeMap::new(),
             outgoing: BTreeMap::new(),
             incoming: None,
+            needs_space: false,
         };
         store.load_history(disk)?;
         Ok(store)
@@ -97,8 +101,8 @@ impl Store {
             Work::Replace(id, origin, now_ms) => {
                 self.begin_replacing(disk, now_ms)?;
                 reports.push(match origin {
-                    Origin::Peer(peer) => self.begin_receiving(peer, id),
-                    Origin::Local(source) => self.load(disk, id, source)?,
+                    Origin::Peer(peer, is_outdated) => self.begin_receiving(peer, id, is_outdated),
+                    Origin::Local(source, standby) => self.load(disk, id, source, standby)?,
                 });
             }
             Work::Abandon => self.abandon(disk, &mut reports)?,
@@ -155,13 +159,12 @@ impl Store {
         Ok(leaf)
     }
 
-    /// Writes a batch to the image. The history gives way if the disk is full and nothing reads it.
+    /// Writes a batch to the image. The history and its views give way if the disk is full.
     pub(crate) fn apply(&mut self, disk: &mut dyn Disk, batch: &Batch) -> Result<(), Error> {
         let written = self.save(disk, batch).and_then(|()| self.write(disk, batch));
-        let is_needed = self.checkpoint.is_replacing || !self.views.is_empty();
         match written {
-            Err(Error::Full(_)) if !is_needed && !self.points.is_empty() => {
-                self.drop_points_up_to(disk, u64::MAX)?;
+            Err(Error::Full(_)) if !self.checkpoint.is_replacing && !self.points.is_empty() => {
+                self.give_way_up_to(disk, u64::MAX)?;
                 self.write(disk, batch)
             }
             written => written,

@@ -65,6 +65,8 @@ pub(crate) struct SimDisk {
     pub(crate) fuse: Option<u32>,
     /// Whether writes that need a new sector fail.
     pub(crate) is_full: bool,
+    /// The free space that it reports while something else takes the rest, in bytes.
+    pub(crate) squeezed_to: Option<u64>,
 }
 
 impl SimDisk {
@@ -189,6 +191,10 @@ impl Disk for SimDisk {
         self.burn(file)?;
         self.delete(file);
         Ok(())
+    }
+
+    fn free(&mut self) -> Result<u64, Error> {
+        Ok(self.squeezed_to.unwrap_or(u64::MAX))
     }
 
     fn undo_files(&mut self) -> Result<Vec<u64>, Error> {

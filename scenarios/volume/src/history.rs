@@ -48,6 +48,7 @@ impl Volumes {
         open.store.close_view(view);
         match verdict {
             Ok(true) => cx.mark("view verified"),
+            Err(Error::GaveWay) => cx.mark("view gave way"),
             // A lost replica has a restore point of whatever it had, and catching up copies bad blocks.
             Ok(false) | Err(Error::Damaged(_)) if self.bad_disk.is_some() => {}
             Ok(false) => cx.fail("a view must have a state that the volume once had"),

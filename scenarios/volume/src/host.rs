@@ -74,7 +74,11 @@ impl Volumes {
             Output::Loaded(result) => {
                 open.is_loading = false;
                 open.store.close_view(crate::history::RESTORE_VIEW);
-                cx.mark(if result.is_ok() { "contents replaced" } else { "replacement refused" });
+                cx.mark(match result {
+                    Ok(()) => "contents replaced",
+                    Err(Error::NoRoom { .. }) => "restore refused for space",
+                    Err(_) => "replacement refused",
+                });
             }
             other => unreachable!("{other:?} is not simulated"),
         }
@@ -89,6 +93,7 @@ impl Volumes {
         match error {
             Error::Io(..) => cx.mark("stopped in the middle of an operation"),
             Error::Full(_) => cx.mark("disk full"),
+            Error::Discarded => cx.mark("outdated state discarded"),
             _ if self.bad_disk == Some(cx.node()) => cx.mark("replica failed for damage"),
             _ => cx.fail(format!("a replica on a sound disk must not find damage: {error}")),
         }
@@ -203,11 +208,12 @@ impl Volumes {
     fn round(&mut self, cx: &mut Host<'_>) {
         self.wake(ms(50) + cx.rng().below(ms(100)), Activity::Round, cx);
         self.campaign(cx);
+        self.attend_to_space(cx);
         let context = context(cx.node(), 0, &cx.view());
         let mut retention = Retention::default();
         retention.now_ms = context.wall.0;
         retention.keep_ms = self.keep_ms;
-        retention.spare_bytes = if cx.rng().one_in(200) { 0 } else { u64::MAX };
+        retention.pressure = self.pressure(cx);
         self.with_disk(cx, |open, disk| open.store.maintain(disk, context.now, &retention));
         let creates = cx.node() == 0 && self.registry.members().next().is_none();
         let is_healed = cx.view().healed().is_some();

@@ -11,6 +11,14 @@ use quorate_volume::{Done, File, Flush, Job, Replica, Session, Store};
 use crate::disk::SimDisk;
 use crate::model::StateId;
 
+/// A time in which something else leaves little space on a node's disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Squeeze {
+    pub(crate) until: SimTime,
+    /// Whether the volume would still fit, if only without its history.
+    pub(crate) holds_volume: bool,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub(crate) disk: SimDisk,
@@ -20,6 +28,7 @@ pub(crate) struct Node {
     /// Whether the machine loses its page cache when the disk's fuse has burnt.
     pub(crate) loses_power: bool,
     pub(crate) full_until: SimTime,
+    pub(crate) squeeze: Option<Squeeze>,
     /// The file that disappears before the next opening.
     pub(crate) doomed: Option<File>,
     /// Whether the replica has reported that it has contents.

@@ -29,6 +29,8 @@ pub(crate) enum Act {
     PowerCut(u32),
     /// The disk is full for this many milliseconds.
     Fill(u64),
+    /// The disk has little space for this many milliseconds.
+    Squeeze(u64),
     /// Flips a bit on the node with the bad disk.
     Flip,
     /// Deletes one of its files while it is down.
@@ -103,6 +105,7 @@ impl System for Volumes {
             Act::Kill(after) => self.light_fuse(after, false, cx),
             Act::PowerCut(after) => self.light_fuse(after, true, cx),
             Act::Fill(ms) => self.nodes[node].full_until = cx.now().after_us(ms * 1_000),
+            Act::Squeeze(ms) => self.squeeze(ms, cx),
             Act::Flip => self.flip(cx),
             Act::Delete => self.delete(cx),
         }

@@ -318,7 +318,8 @@ class SmallDisks(Case):
         with self.assertRaisesRegex(HTTPException, "No space left"):
             for number in range(40):
                 self.put(primary, f"file{number}", 10 * MB)
-        until("it says so", lambda: "free space on the smallest" in self.site.status_text(1))
+        remedy = f"free space on node {self.site.ids[2][:4]}"
+        until("it names the node", lambda: remedy in self.site.status_text(1))
         self.assertEqual(self.site.settled(), primary)
         self.assert_intact(primary)
 

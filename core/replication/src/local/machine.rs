@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Through, Time};
 
+use crate::replica::StepContext;
 use crate::{ChangeId, Command, Config, Event, Message, Position, Record, Replication};
 
 /// The replication state machine, and whether a program has the database file.
@@ -71,6 +72,15 @@ impl ReplicaMachine {
     #[must_use]
     pub fn in_sync_position(&self, me: NodeId) -> Option<Position> {
         Some(self.copy.stand().position).filter(|it| self.is_trusted(me) && it.txid > 0)
+    }
+
+    fn shrink(&mut self, cx: Cx, fx: &mut dyn Effects<Self>) {
+        let message = |message| message;
+        let record = |record| record;
+        let fx = &mut Through { fx, message, record, event: ReplicaEvent::Copy };
+        if !self.is_frozen {
+            self.copy.remove_absent_members(&mut StepContext { cx, fx });
+        }
     }
 
     /// Emits the status if it has changed.
@@ -143,6 +153,8 @@ pub enum ReplicaCommand {
     /// The file is about to be closed. No further change is accepted, so that the closed file has
     /// every change in the log.
     Close,
+    /// On the primary, removes the members that are not connected from the in-sync set, if enough remain.
+    Shrink,
 }
 
 impl Machine for ReplicaMachine {
@@ -167,6 +179,7 @@ impl Machine for ReplicaMachine {
             Input::Message { .. } | Input::Command(ReplicaCommand::Copy(_)) if self.is_frozen => {
                 return;
             }
+            Input::Command(ReplicaCommand::Shrink) => return self.shrink(cx, fx),
             Input::Message {
                 from,
                 message: Message::Append { token, .. } | Message::Fetch { token },

@@ -179,13 +179,14 @@ impl Replica {
 
     /// Turns a change that cannot be applied now into a message that only fences. The primary sends the
     /// change again.
-    pub(super) fn unless_partial(&mut self, message: Message) -> Message {
+    pub(super) fn unless_partial(&mut self, now: Time, message: Message) -> Message {
         let is_loading =
             matches!(self.replacing.current, Some(Replacement { goal: Goal::Load(..), .. }));
+        let is_paused = self.rooms.paused_source(now).is_some();
         let stand = self.machine.replication().stand();
 
         match message {
-            Message::Append { token, .. } | Message::Fetch { token } if is_loading => {
+            Message::Append { token, .. } | Message::Fetch { token } if is_loading || is_paused => {
                 Message::Seal { token }
             }
             Message::Append { token, after, .. } if self.replacing.is_partial && self.exists() => {
@@ -198,7 +199,10 @@ impl Replica {
 
     /// Gives the store the next job. The image has every change.
     pub(super) fn start_replacing(&mut self, io: &mut Io<'_>) {
-        let is_primary = self.machine.replication().writes_under().is_some();
+        let copy = self.machine.replication();
+        let is_primary = copy.writes_under().is_some();
+        let is_outside =
+            copy.registered().in_sync.as_ref().is_some_and(|set| !set.members.contains(&io.cx.me));
         let patience_ms = self.replacing.patience_ms();
         let replacing = &mut self.replacing;
 
@@ -208,9 +212,12 @@ impl Replica {
                 let origin = match *goal {
                     Goal::Fetch(_, from) | Goal::Copy(from) => {
                         *deadline = Some(io.cx.now.after_ms(patience_ms));
-                        Origin::Peer(from)
+                        Origin::Peer(from, is_outside && matches!(*goal, Goal::Fetch(..)))
                     }
-                    Goal::Load(source, _) => Origin::Local(source),
+                    Goal::Load(source, Install::AsPrimary(_)) => {
+                        Origin::Local(source, self.rooms.needed_spare)
+                    }
+                    Goal::Load(source, Install::AsOnlyCopy(_)) => Origin::Local(source, None),
                 };
                 io.start(Work::Replace(*id.insert(io.cx.entropy), origin, io.cx.wall.0));
                 replacing.is_partial = true;
@@ -298,13 +305,19 @@ impl Replica {
                 let change = Change { stand: history.stand(), body: Bytes::new() };
                 self.submit(io, Command::Fetched { ticket, found: Some((change, history)) })?;
             }
-            (Goal::Fetch(ticket, _), _) => {
+            (Goal::Fetch(ticket, source), result) => {
+                if let Err(Error::NoRoom { .. }) = result {
+                    self.rooms.on_refused(source, io.cx.now);
+                }
                 self.submit(io, Command::Fetched { ticket, found: None })?;
             }
             (Goal::Copy(_), Ok((totals, Some(history)))) => {
                 self.replacing.timeouts = 0;
                 self.replacing.copied = Some((totals, history.stand().position));
                 io.outputs.push(Output::Loaded(Ok(())));
+            }
+            (Goal::Copy(_), Err(error @ Error::NoRoom { .. })) => {
+                io.outputs.push(Output::Loaded(Err(error)));
             }
             (Goal::Copy(_), _) => io.outputs.push(Output::Loaded(Err(Error::Interrupted))),
             (Goal::Load(_, install), Ok((totals, _))) => {
@@ -389,6 +402,7 @@ impl Replica {
         self.overlay.totals = totals;
         self.replacing.is_partial = false;
         self.replacing.has_refused = false;
+        self.rooms.on_whole();
         self.repairs.doubt_all();
     }
 }

@@ -95,9 +95,9 @@ impl Store {
 
     /// Returns the oldest restore point that a view or a replacement needs.
     fn oldest_in_use(&self) -> u64 {
-        let newest = self.points.keys().next_back().filter(|_| self.checkpoint.is_replacing);
+        let newest = self.replaced_point();
         bug!(replacement_loses_its_point => let newest = None);
-        self.views.values().map(|view| &view.point).chain(newest).copied().min().unwrap_or(u64::MAX)
+        self.views.values().map(|view| view.point).chain(newest).min().unwrap_or(u64::MAX)
     }
 
     /// Does a bounded part of the work that `retention` calls for. Returns whether more remains.
@@ -111,7 +111,10 @@ impl Store {
 
         let in_use = self.oldest_in_use();
         let points: Vec<Point> = self.points().collect();
-        let merged = match retention.surplus(&points, self.history_bytes()) {
+        let sizes: Vec<u64> = self.points.values().map(|header| header.end).collect();
+        self.needs_space = retention.needs_space(self.history_bytes());
+
+        let merged = match retention.surplus(&points, &sizes) {
             Some(Surplus::Oldest(oldest)) if oldest < in_use => {
                 return self.drop_points_up_to(disk, oldest).map(|()| true);
             }
@@ -122,6 +125,7 @@ impl Store {
                 let into = Writer::open(disk, earlier, &self.points[&earlier]);
                 into.map(|into| self.merge = Some(Merge { into, from: point, offset: START }))
             }
+            _ if self.needs_space => return self.relieve(disk),
             _ => return Ok(false),
         };
 

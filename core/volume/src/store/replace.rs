@@ -3,20 +3,20 @@
 //! A replacement begins at a restore point, and overwrites the image in place. Until the log adopts
 //! the result, the replica's state is still that point's: views show it, and rolling back returns to it.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 
 use super::{Store, sync_image};
 use crate::batch::{Batch, DirtyLeaf};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, Error, File};
-use crate::job::{Report, Source};
+use crate::job::{Report, Source, Spare};
 use crate::patch::{BLOCK_BYTES, Patch};
-use crate::tree::{LEAF_SPAN, Leaf, children, differences, for_each_part};
+use crate::tree::{Leaf, children, differences};
 use crate::undo;
 
 /// Weight from which a replacement writes what it has collected, in bytes.
-const BATCH_BYTES: usize = 16 << 20;
-quorate_machine::limit!(BATCH_BYTES: usize, 1..=32_768);
+pub(super) const BATCH_BYTES: usize = 16 << 20;
+quorate_machine::limit!(pub(super) BATCH_BYTES: usize, 1..=32_768);
 
 impl Store {
     pub(super) fn begin_replacing(
@@ -54,20 +54,26 @@ impl Store {
         sync_image(disk)
     }
 
-    /// Replaces the contents from this node. A source that cannot be read leaves the replica usable.
+    /// Replaces the contents from this node. A source that cannot be read, or does not fit, leaves
+    /// the replica usable.
     pub(super) fn load(
         &mut self,
         disk: &mut dyn Disk,
         id: u64,
         source: Source,
+        standby: Option<Spare>,
     ) -> Result<Report, Error> {
         let mut batch = Batch::default();
-        let collected = match source {
+        let collected = self.make_room_to_load(disk, source, standby).and_then(|()| match source {
             Source::View(view) => self.collect_view(disk, &mut batch, view),
             Source::Seed => self.collect_seed(disk, &mut batch),
-        };
+        });
         if let Err(
-            error @ (Error::NoPoint(_) | Error::Damaged(File::Undo(_)) | Error::Io(File::Seed, _)),
+            error @ (Error::GaveWay
+            | Error::NoRoom { .. }
+            | Error::NoRoomOnStandby { .. }
+            | Error::Damaged(File::Undo(_))
+            | Error::Io(File::Seed, _)),
         ) = collected
         {
             return Ok(Report::Replaced(id, Err(error)));
@@ -98,13 +104,7 @@ impl Store {
     }
 
     fn collect_seed(&mut self, disk: &mut dyn Disk, batch: &mut Batch) -> Result<(), Error> {
-        let mut leaves: BTreeSet<u32> = self.totals.all().keys().copied().collect();
-        for_each_part(disk, File::Seed, LEAF_SPAN, |_, number| {
-            leaves.insert(number);
-            Ok(())
-        })?;
-
-        for number in leaves {
+        for number in self.leaves_with_seed(disk)? {
             let (sums, data) = Leaf::hash(disk, File::Seed, number)?;
             // The seed may be meant to repair the image, so the stored checksums are not enough.
             let (actual, _) = Leaf::hash(disk, File::Image, number)?;

@@ -42,6 +42,8 @@ enum Part {
 pub(super) struct Incoming {
     source: NodeId,
     id: u64,
+    /// Whether the replica is outside the in-sync set.
+    is_outdated: bool,
     /// The history of the source's view, once it is open.
     history: Option<History>,
     queued: VecDeque<Part>,
@@ -126,11 +128,12 @@ impl Store {
         Ok(())
     }
 
-    pub(super) fn begin_receiving(&mut self, source: NodeId, id: u64) -> Report {
+    pub(super) fn begin_receiving(&mut self, source: NodeId, id: u64, is_outdated: bool) -> Report {
         assert!(self.incoming.is_none(), "the previous transfer has ended");
         let incoming = Incoming {
             source,
             id,
+            is_outdated,
             history: None,
             queued: VecDeque::new(),
             requested: BTreeSet::new(),
@@ -159,7 +162,13 @@ impl Store {
     ) -> Result<(), Error> {
         let is_ours = |incoming: &mut Incoming| (incoming.source, incoming.id) == (peer, id);
         let Some(mut incoming) = self.incoming.take_if(is_ours) else { return Ok(()) };
-        let is_valid = self.accept(disk, &mut incoming, response, reports)?;
+        let is_valid = match self.accept(disk, &mut incoming, response, reports) {
+            Err(error @ Error::NoRoom { .. }) => {
+                reports.extend([incoming.send(Request::Close), Report::Replaced(id, Err(error))]);
+                return Ok(());
+            }
+            accepted => accepted?,
+        };
 
         while is_valid
             && incoming.requested.len() < MAX_REQUESTS::get()
@@ -217,6 +226,10 @@ impl Store {
             Response::Blocks(leaf, bytes) if incoming.requested.remove(&Part::Leaf(leaf)) => {
                 let is_inside = |patch: &Patch| patch.blocks().all(|it| leaf_of(it.0) == leaf);
                 let Some(patch) = Patch::decode(bytes).filter(is_inside) else { return Ok(false) };
+                let collected = incoming.batch.leaves.values().map(|leaf| leaf.blocks.len());
+                let blocks = collected.sum::<usize>() + patch.blocks().count();
+                self.make_room_to_receive(disk, blocks, incoming.is_outdated)?;
+
                 report_damage(&patch, reports);
                 self.collect(disk, &mut incoming.batch, leaf, &patch)?;
             }

@@ -27,7 +27,7 @@ pub(super) struct View {
 }
 
 /// The blocks of a leaf that are in undo files, with the file and the offset of each.
-type Places = BTreeMap<u32, (File, u64)>;
+pub(super) type Places = BTreeMap<u32, (File, u64)>;
 
 impl View {
     pub(super) fn add(&mut self, leaf: u32, point: u64, offset: u64) {
@@ -36,7 +36,8 @@ impl View {
 }
 
 impl Store {
-    /// Opens a view of a restore point under the ID `id`. The point is kept until the view is closed.
+    /// Opens a view of a restore point under the ID `id`. The point is kept until the view is closed,
+    /// unless the disk needs its space. Reading the view then fails with [`Error::GaveWay`].
     ///
     /// # Errors
     ///
@@ -94,7 +95,7 @@ impl Store {
     }
 
     pub(super) fn host_view(&self, id: u64) -> Result<&View, Error> {
-        self.views.get(&Reader::Host(id)).ok_or(Error::NoPoint(id))
+        self.views.get(&Reader::Host(id)).ok_or(Error::GaveWay)
     }
 
     pub(super) fn open_reader(
@@ -126,7 +127,7 @@ impl Store {
     }
 
     /// Returns a view's checksums for a leaf, and where the blocks are that the image no longer has.
-    fn resolve(
+    pub(super) fn resolve(
         &self,
         disk: &mut dyn Disk,
         view: &View,

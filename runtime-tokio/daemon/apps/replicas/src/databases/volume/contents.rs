@@ -19,9 +19,10 @@ use quorate_platform::fs::{self, File};
 use quorate_runtime_tokio::node::cluster::Cluster;
 use quorate_runtime_tokio::node::leadership::Guard;
 use quorate_volume::ext4::Superblock;
-use quorate_volume::{BLOCK_BYTES, Install, Source};
+use quorate_volume::{BLOCK_BYTES, Error, Install, Source};
+use quorate_volume_host::archive::ArchiveError;
 use quorate_volume_host::helper::Task;
-use quorate_volume_host::{Scratch, View, archive};
+use quorate_volume_host::{Failure, Scratch, View, archive};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -357,7 +358,8 @@ impl OpenVolume {
     }
 
     /// Returns the increment since `base`, which is empty if nothing has changed, and the view that it leads
-    /// to. Returns `None` if it has more than `max_bytes`, or the replica was reopened since `base`.
+    /// to. Returns `None` if it has more than `max_bytes`, or if `base` has given way or is from
+    /// before the replica was reopened.
     pub(in crate::databases) async fn increment(
         &self,
         base: Arc<View>,
@@ -367,7 +369,7 @@ impl OpenVolume {
             return Ok(None);
         }
         let (view, _) = self.snapshot().await?;
-        blocking(move || {
+        let read = blocking(move || {
             let bytes = archive::size(&view, Some(&base))?;
             let mut increment = Vec::new();
             if bytes > max_bytes {
@@ -377,8 +379,15 @@ impl OpenVolume {
                 archive::write(&view, Some(&base), &mut increment)?;
             }
             Ok(Some((increment, Arc::new(view))))
-        })
-        .await
+        });
+
+        match read.await {
+            Err(
+                VolumeError::Replica(Failure::Replica(Error::GaveWay))
+                | VolumeError::Archive(ArchiveError::Replica(Failure::Replica(Error::GaveWay))),
+            ) => Ok(None),
+            read => read,
+        }
     }
 }
 

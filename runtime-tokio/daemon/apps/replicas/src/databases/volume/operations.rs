@@ -1,16 +1,36 @@
 //! Executes the steps of the supervisor's operations on a volume's replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::replication::local::{self, FileJob, Operation, ReplicaCommand, Step, Wait};
 use quorate_core::replication::{Command, Position};
-use quorate_volume::Install;
+use quorate_volume::{Install, Replica};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::{OpenVolume, Result, VolumeError};
+use crate::databases::opening::current_set;
 use crate::databases::pending_restore::{PendingRestore, ReplaceError, Replacement, remove};
 
+/// Interval at which a replica is asked whether it lacks room to catch up.
+const ROOM_POLL: Duration = Duration::from_millis(250);
+
 impl OpenVolume {
+    /// Shows the current in-sync set to a replica that lacks room to catch up. Runs until the replica
+    /// fails, which it does to discard its outdated contents.
+    pub(super) async fn discard_when_cramped(&self) -> Result<()> {
+        loop {
+            sleep(ROOM_POLL).await;
+            // Without the registry it keeps them.
+            if self.query(Replica::lacks_room).await?
+                && let Ok(Some(set)) = current_set(&self.node_context, &self.spec).await
+            {
+                self.call(move |replica, io| replica.discard_if_outdated(io, &set)).await?;
+            }
+        }
+    }
+
     pub(super) async fn run(self, job: FileJob, operation: Operation) -> Result<Step> {
         match (job, operation) {
             // Each block is verified when it is read.
