@@ -265,6 +265,12 @@ pub struct VolumeReport {
     pub image_bytes: u64,
     /// What its restore points take there.
     pub history_bytes: u64,
+    /// The time of the oldest of them, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_since_ms: Option<u64>,
+    /// Whether they reach back less far than `keep`, because the disk has lacked space.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_history_short: bool,
     /// While they are mounted on the node: what the file system uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,

@@ -2,7 +2,7 @@
 //!
 //! Images are sparse, so a replica's disk could run out of space below a file system that has plenty.
 //! The device could only answer that with an I/O error. The file system therefore offers no more than
-//! every replica can hold, and the program gets ENOSPC from it.
+//! every replica's [account](crate::account) does, and the program gets ENOSPC from it.
 //!
 //! The file system is as large as the disk below it, and withholds what the replicas lack. So it never
 //! has to grow while it is mounted, and its free space means what it would on that disk.
@@ -11,8 +11,8 @@ use crate::patch::MAX_VOLUME_BYTES;
 
 /// Size of one of ext4's block groups, in bytes.
 const GROUP_BYTES: u64 = 128 << 20;
-/// Bounds of the space that volumes leave free on a disk, in bytes. The logs and the node need it.
-const RESERVE_BYTES: (u64, u64) = (96 << 20, 2 << 30);
+/// Bounds of the size of its journal, in bytes.
+const JOURNAL_BYTES: (u64, u64) = (16 << 20, 64 << 20);
 
 /// The space on a replica's disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,16 +29,6 @@ pub struct Space {
 }
 
 impl Space {
-    fn reserve(&self) -> u64 {
-        (self.total / 20).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1)
-    }
-
-    /// Returns the free space beyond the reserve.
-    #[must_use]
-    pub fn spare(&self) -> u64 {
-        self.free.saturating_sub(self.reserve())
-    }
-
     /// Returns the size of a new file system on this disk. `size` is the definition's limit.
     #[must_use]
     pub fn file_system_bytes(&self, size: Option<u64>) -> u64 {
@@ -50,15 +40,6 @@ impl Space {
     #[must_use]
     pub fn growth(&self, current: u64, size: Option<u64>, limit: u64) -> Option<u64> {
         (size_for(limit) > current).then(|| self.file_system_bytes(size).max(size_for(limit)))
-    }
-
-    /// Returns the size that the image can reach. The history gives way to it. The result is rounded down
-    /// to 7 bits, so that it rarely changes while the volume is written.
-    #[must_use]
-    pub fn room(&self) -> u64 {
-        let room = (self.image + self.history + self.free).saturating_sub(self.reserve());
-        let shift = (u64::BITS - room.leading_zeros()).saturating_sub(7);
-        (room >> shift << shift).min(MAX_VOLUME_BYTES)
     }
 }
 
@@ -91,6 +72,11 @@ fn size_for(bytes: u64) -> u64 {
     (bytes + bytes / 8 + GROUP_BYTES).next_multiple_of(GROUP_BYTES).min(MAX_VOLUME_BYTES)
 }
 
+/// Returns the size of the journal of a file system that was created to hold `bytes`.
+pub(crate) fn journal_bytes(bytes: u64) -> u64 {
+    (size_for(bytes) / 64).clamp(JOURNAL_BYTES.0, JOURNAL_BYTES.1)
+}
+
 /// Returns whether an operator should be warned that a volume will soon be full.
 #[must_use]
 pub fn is_nearly_full(used: u64, limit: u64) -> bool {
@@ -109,7 +95,7 @@ mod tests {
         let first = disk.file_system_bytes(None);
         assert_eq!(Space { free: 100 * GB, ..disk }.growth(first, None, 100 * GB), None);
         let larger = Space { total: 400 * GB, free: 300 * GB, ..disk };
-        assert!(larger.growth(first, None, larger.room()).unwrap() > 400 * GB);
+        assert!(larger.growth(first, None, 300 * GB).unwrap() > 400 * GB);
         let small = disk.file_system_bytes(Some(GB));
         assert!((GB..2 * GB).contains(&small));
         assert_eq!(disk.growth(small, Some(GB), GB), None);

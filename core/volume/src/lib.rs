@@ -21,6 +21,7 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod account;
 pub mod archive;
 mod batch;
 pub mod capacity;
@@ -33,6 +34,7 @@ mod message;
 mod overlay;
 mod patch;
 pub mod planted;
+pub mod promise;
 mod recovery;
 mod replica;
 pub mod retention;

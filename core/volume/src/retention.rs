@@ -19,8 +19,44 @@ pub struct Retention {
     pub minutes_ms: Option<u64>,
     /// A time whose state is kept exactly, such as that before a release.
     pub exact_ms: Option<u64>,
-    /// The disk's free space beyond its reserve, in bytes. The history takes no more than it leaves.
-    pub spare_bytes: u64,
+    /// How far it must give way for space.
+    pub pressure: Pressure,
+}
+
+/// What the [account](crate::account) of a disk asks of a history, in bytes. `None` is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pressure {
+    /// A larger history loses points between others.
+    pub thin_above: Option<u64>,
+    /// A larger history loses its oldest points.
+    pub shorten_above: Option<u64>,
+    /// The largest point between others that can be removed. Its blocks are copied first.
+    pub merge_bytes: Option<u64>,
+}
+
+/// How far back a history goes. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// The time of its oldest point.
+    pub oldest_ms: Option<u64>,
+    /// When it last lost a point for space that it should have kept.
+    pub cut_ms: Option<u64>,
+}
+
+impl Reach {
+    /// Records the time of the oldest point. `was_tight` is whether space has been short since the last call.
+    pub fn on_oldest(&mut self, oldest_ms: Option<u64>, was_tight: bool, retention: &Retention) {
+        let has_lost = self.oldest_ms.is_some() && self.oldest_ms != oldest_ms;
+        self.oldest_ms = oldest_ms;
+
+        let is_due = |at_ms: u64| retention.now_ms.saturating_sub(at_ms) >= retention.keep_ms;
+        if oldest_ms.is_some_and(is_due) || retention.keep_ms == 0 {
+            self.cut_ms = None;
+        } else if has_lost && was_tight {
+            self.cut_ms = Some(retention.now_ms);
+        }
+        self.cut_ms.take_if(|cut_ms| is_due(*cut_ms));
+    }
 }
 
 /// A restore point to remove.
@@ -52,22 +88,46 @@ impl Retention {
         tier.expect("the last tier has no limit").1
     }
 
-    pub(crate) fn surplus(&self, points: &[Point], history_bytes: u64) -> Option<Surplus> {
+    /// Returns whether a history of this size must get shorter for space.
+    pub(crate) fn needs_space(&self, history_bytes: u64) -> bool {
+        self.pressure.shorten_above.is_some_and(|budget| history_bytes > budget)
+    }
+
+    /// Returns the next point to remove. `sizes` has the bytes of each.
+    pub(crate) fn surplus(&self, points: &[Point], sizes: &[u64]) -> Option<Surplus> {
+        let history_bytes = sizes.iter().sum();
         let age_ms = |point: &Point| self.now_ms.saturating_sub(point.at_ms);
         // The oldest point stands for the time until the next.
         let has_expired =
             self.keep_ms == 0 || points.get(1).is_some_and(|next| age_ms(next) >= self.keep_ms);
-        if has_expired || history_bytes > self.spare_bytes {
+        if has_expired || self.needs_space(history_bytes) {
             return Some(Surplus::Oldest(points.first()?.number));
         }
-        // Of each period, the last point stays: it has what was written during it.
-        points.array_windows().find_map(|[earlier, point, next]| {
-            let period_ms = self.period_ms(age_ms(next));
+
+        let can_go = |([_, point, next], bytes): &(&[Point; 3], &u64)| {
             let is_exact = self.exact_ms.is_some_and(|at| (point.at_ms..next.at_ms).contains(&at));
-            let is_close = point.at_ms / period_ms == next.at_ms / period_ms;
-            let between = Surplus::Between { earlier: earlier.number, point: point.number };
-            (is_close && !is_exact).then_some(between)
-        })
+            !is_exact && self.pressure.merge_bytes.is_none_or(|most| **bytes <= most)
+        };
+        let inner =
+            || points.array_windows().zip(sizes.iter().skip(1)).filter(can_go).map(|it| it.0);
+
+        // Of each period, the last point stays: it has what was written during it.
+        let close = inner().find(|[_, point, next]| {
+            let period_ms = self.period_ms(age_ms(next));
+            point.at_ms / period_ms == next.at_ms / period_ms
+        });
+
+        // For space, the point goes that leaves the smallest gap for its age, but none longer than that.
+        let densest = || {
+            self.pressure.thin_above.filter(|budget| history_bytes > *budget)?;
+            let gap = |[earlier, _, next]: &[Point; 3]| {
+                next.at_ms.saturating_sub(earlier.at_ms).saturating_mul(1_000) / age_ms(next).max(1)
+            };
+            inner().min_by_key(|it| gap(it)).filter(|it| gap(it) <= 1_000)
+        };
+
+        let [earlier, point, _] = close.or_else(densest)?;
+        Some(Surplus::Between { earlier: earlier.number, point: point.number })
     }
 }
 
@@ -88,7 +148,7 @@ mod tests {
             minutes_ms,
             ..Retention::default()
         };
-        while let Some(Surplus::Between { point, .. }) = retention.surplus(&points, 0) {
+        while let Some(Surplus::Between { point, .. }) = retention.surplus(&points, &[0; 3 * 360]) {
             points.retain(|it| it.number != point);
         }
         // The oldest point always stays.

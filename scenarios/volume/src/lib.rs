@@ -6,11 +6,14 @@
 //! - A read returns what was last written, although blocks are damaged.
 //! - A view or a restore point has exactly a state that the volume once had.
 //! - No crash, power failure or full disk is taken for damage.
+//! - A member of the in-sync set never gives its contents up for space.
 //!
-//! At the end, every replica's plain image equals the program's last state.
+//! At the end, every replica's plain image equals the program's last state. `disks` is a system of its own,
+//! with several volumes that share their disks.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod disk;
+mod disks;
 mod faults;
 mod history;
 mod host;
@@ -19,6 +22,7 @@ mod plans;
 mod program;
 mod registry;
 mod relay;
+mod squeeze;
 mod state;
 mod system;
 

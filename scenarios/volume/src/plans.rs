@@ -3,10 +3,20 @@
 use quorate_sim::trial::Named;
 use quorate_sim::{Fault, Plan, Rng, SimTime, ms, scenarios};
 
+use crate::disks::{Disks, volume_disks};
 use crate::system::{Act, Volumes};
 
 /// The scenarios of volumes.
-pub static SCENARIOS: [Named; 4] = scenarios! { "volume", Volumes;
+pub static SCENARIOS: [Named; 5] = {
+    let [all, power_cuts, catch_up, damage] = OF_ONE;
+    [all, power_cuts, catch_up, damage, OF_SEVERAL[0]]
+};
+
+const OF_SEVERAL: [Named; 1] = scenarios! { "volume", Disks;
+    volume_disks "several volumes share disks of limited size, with each other and with strangers' files" ["history gave way"];
+};
+
+const OF_ONE: [Named; 4] = scenarios! { "volume", Volumes;
     volumes "a volume under all faults of the network, the nodes and their disks at once" ["failed over", "caught up", "view verified"];
     volume_power_cuts "nodes lose power or are killed at any write, also all at once and again during recovery" ["failed over", "stopped in the middle of an operation", "disk full"];
     volume_catch_up "replicas fall behind, and stop while they catch up or are restored" ["caught up", "restored", "closed"];
@@ -42,6 +52,10 @@ fn stop(rng: &mut Rng) -> Act {
     if rng.one_in(3) { Act::Kill(after) } else { Act::PowerCut(after) }
 }
 
+fn squeeze(rng: &mut Rng) -> Act {
+    Act::Squeeze(500 + rng.below(8_000))
+}
+
 fn with_operators(plan: Plan<Act>, rng: &mut Rng) -> Plan<Act> {
     let plan = scatter(plan, rng, 120, |_| Act::Snapshot);
     let plan = scatter(plan, rng, 60, |_| Act::ReadHistory);
@@ -55,6 +69,7 @@ fn volumes(seed: u64) -> (Volumes, Plan<Act>) {
     // A block is larger than the other scenarios' messages.
     plan.swarm.network.bytes_per_ms *= 20;
     let plan = with_operators(plan, rng);
+    let plan = scatter(plan, rng, 3, squeeze);
     (draw(rng), scatter(plan, rng, 6, stop))
 }
 
@@ -86,6 +101,7 @@ fn volume_catch_up(seed: u64) -> (Volumes, Plan<Act>) {
         let returned = at.after_us(away_us + rng.below(ms(600)));
         plan = plan.op(returned, rng.any(&[node, node, others[0]]), stop(rng));
     }
+    let plan = scatter(plan, rng, 6, squeeze);
     (draw(rng), scatter(plan, rng, 12, |_| Act::Restore))
 }
 

@@ -209,6 +209,7 @@ impl Host<'_> {
             binary: guard.clone(),
             paused,
             damage,
+            ledger: <_>::default(),
             restore_points: <_>::default(),
             closed_history_pass: std::sync::Arc::default(),
             closed_pass: std::sync::Arc::default(),

@@ -45,6 +45,8 @@ pub(super) fn database(
         aside: reports.get(&node).map_or_else(String::new, |report| report.aside.clone()),
         image_bytes: space(node).map(|it| it.image_bytes),
         history_bytes: space(node).map(|it| it.history_bytes),
+        history_since_ms: space(node).and_then(|it| it.history_since_ms),
+        history_short: space(node).is_some_and(|it| it.is_history_short),
     };
     DatabaseDoc {
         name: name.to_string(),

@@ -294,6 +294,13 @@ fn volumes(out: &mut Exposition, overview: &Overview) {
     for (labels, bytes) in copies().filter_map(|(labels, it)| Some((labels, it.history_bytes?))) {
         out.sample(&labels, bytes);
     }
+    out.gauge(
+        "quorate_volume_history_short",
+        "1 if a lack of space has made the volumes' history on the node shorter than `keep`",
+    );
+    for (labels, copy) in copies().filter(|(_, it)| it.history_bytes.is_some()) {
+        out.sample(&labels, u8::from(copy.history_short));
+    }
 }
 
 fn nodes(out: &mut Exposition, overview: &Overview) {

@@ -128,6 +128,7 @@ pub struct NodeContext {
     pub paused: watch::Sender<Vec<PathBuf>>,
     pub images: quorate_programs::images::Images,
     pub damage: DamageLog,
+    pub ledger: volume::Ledger,
     pub restore_points: history::Requests,
     /// The scrubber's progress in the database of a stopped application.
     pub closed_pass: Arc<std::sync::Mutex<scrub::ClosedPass>>,

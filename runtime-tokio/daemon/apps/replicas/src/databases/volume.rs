@@ -6,6 +6,7 @@
 //! - `operations` executes the supervisor's operations; `mount` and `syncs` keep the file system mounted
 //!   and synced, through the processes of `helper`.
 //! - `history` records restore points; `contents` creates, restores, imports, exports and archives.
+//! - `ledger` measures the disk for its account; `share` exchanges the offers of space.
 //! - `zone` copies it from another zone; `hidden` keeps a new volume from hiding files.
 //!
 //! ```text
@@ -17,6 +18,7 @@ mod contents;
 mod helper;
 mod hidden;
 mod history;
+mod ledger;
 mod links;
 mod mount;
 mod operations;
@@ -24,6 +26,7 @@ mod replica;
 mod report;
 mod scrub;
 mod serve;
+mod share;
 mod syncs;
 mod zone;
 
@@ -45,6 +48,7 @@ use tokio::time::timeout;
 
 pub(super) use contents::Change;
 pub use contents::{Export, Import};
+pub use ledger::Ledger;
 pub use mount::{clean_up_all, device_directory, host_path};
 pub use syncs::Barrier;
 pub(crate) use zone::StandbyVolume;
@@ -148,8 +152,9 @@ pub(super) struct Inner {
     volume: Volume,
     outputs: Arc<Outputs>,
     mounts: mount::Mounts,
-    /// The disk's figures, and the size that every in-sync replica can reach.
+    /// The disk's figures, and what the volumes could hold if no others grew.
     space: watch::Sender<(quorate_volume::capacity::Space, u64)>,
+    share: share::Share,
     /// Held while a restore point is recorded, so that the timeline gets the checks in order.
     recorder: tokio::sync::Mutex<quorate_core::replication::timeline::Recorder>,
     /// Held while the seed is written or the contents are replaced.

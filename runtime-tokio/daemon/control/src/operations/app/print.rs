@@ -176,6 +176,8 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut impl Write) -> io
         aside: quarantined,
         image_bytes,
         history_bytes,
+        history_since_ms,
+        ..
     } in copies
     {
         let state = match (state, lacks) {
@@ -186,7 +188,9 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut impl Write) -> io
             (CopyState::Behind, _) => "not in sync".to_owned(),
         };
         let space = image_bytes.zip(*history_bytes).map(|(image, history)| {
-            format!("; {} on its disk, and {} of history", format_size(image), format_size(history))
+            let [image, history] = [image, history].map(format_size);
+            let since = history_since_ms.map(|at_ms| format!(", back to {}", utc(at_ms)));
+            format!("; {image} on its disk, and {history} of history{}", since.unwrap_or_default())
         });
         writeln!(out, "    {}  {state}{}", column(node), space.unwrap_or_default())?;
         for line in progress.lines().chain(why.lines()) {

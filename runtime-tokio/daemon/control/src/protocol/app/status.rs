@@ -207,6 +207,12 @@ pub struct CopyDoc {
     /// The space that their restore points take there, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_bytes: Option<u64>,
+    /// The earliest time to which the node can restore them, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_since_ms: Option<u64>,
+    /// Whether that is less far back than `keep`, because the node's disk has lacked space.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub history_short: bool,
 }
 
 /// The status of an application's instance on one node.

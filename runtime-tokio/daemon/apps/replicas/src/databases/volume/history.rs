@@ -11,16 +11,17 @@ use quorate_platform::clock::boot_ns;
 use quorate_platform::fs;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::Read;
-use quorate_volume::retention::Retention;
-use quorate_volume_host::{Failure, View};
-use tokio::time::sleep;
+use quorate_volume::account::Decision;
+use quorate_volume::retention::{Pressure, Retention};
+use quorate_volume_host::View;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::{OpenVolume, Result, VolumeError, blocking, failed};
+use super::{OpenVolume, Result, VolumeError, blocking, failed, lock};
 use crate::databases::replica::is_listed;
 use crate::databases::{history, mark};
 
-/// Interval at which the disk's space is measured and the history is trimmed.
+/// Interval at which the history is trimmed while the disk has space.
 const MAINTAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a replica that is out of sync checks whether it is back.
 const IN_SYNC_POLL: Duration = Duration::from_millis(250);
@@ -34,42 +35,25 @@ pub(super) fn retention(tiers: Tiers) -> Retention {
 }
 
 impl OpenVolume {
-    /// Measures this node's disk, and exchanges the result with the other replicas.
-    pub(super) async fn measure_space(&self) -> Result<()> {
-        let files = self.volume.files().clone();
-        let mut space = blocking(move || Ok(files.space().map_err(Failure::from)?)).await?;
-        space.history = self.space.borrow().0.history;
-        let room = self.call(move |replica, io| Ok(replica.share_room(io, space.room()))).await?;
-        self.space.send_replace((space, room));
-        Ok(())
-    }
-
-    /// Runs until the replica fails.
+    /// Trims the history until the replica fails.
     pub(super) async fn maintain(&self) -> Result<()> {
-        // The store may be busy for minutes, and the space must be known meanwhile.
-        let measure = async {
-            loop {
-                sleep(MAINTAIN_INTERVAL).await;
-                self.measure_space().await?;
-            }
-        };
-
-        let trim = async {
-            loop {
-                if !self.trim_history().await? {
-                    sleep(MAINTAIN_INTERVAL).await;
+        let mut due = Instant::now();
+        let mut was_tight = false;
+        loop {
+            let Decision { pressure, is_tight, .. } = self.decision().await?;
+            was_tight |= is_tight;
+            if pressure.thin_above.is_some() || Instant::now() >= due {
+                if self.trim_history(pressure, was_tight).await? {
+                    continue;
                 }
+                (due, was_tight) = (Instant::now() + MAINTAIN_INTERVAL, is_tight);
             }
-        };
-
-        tokio::select! {
-            ended = measure => ended,
-            ended = trim => ended,
+            sleep(self.share.interval()).await;
         }
     }
 
     /// Returns whether there is more to do.
-    async fn trim_history(&self) -> Result<bool> {
+    async fn trim_history(&self, pressure: Pressure, was_tight: bool) -> Result<bool> {
         // Unlike a database's compaction, this goes on without the registry, because it also keeps the disk
         // from filling.
         let release_ms = history::release_point_ms(&self.node_context, &self.spec).await;
@@ -78,17 +62,15 @@ impl OpenVolume {
         retention.now_ms = wall().0;
         retention.keep_ms = self.spec.retention.as_millis() as u64;
         retention.exact_ms = release_ms.ok().flatten();
+        retention.pressure = pressure;
 
-        let (has_more, bytes) = self
+        let (has_more, oldest_ms) = self
             .call_store(move |store, files| {
-                retention.spare_bytes = files.space()?.spare();
-                Ok((
-                    store.maintain(files, Time(boot_ns() / 1_000), &retention)?,
-                    store.history_bytes(),
-                ))
+                let has_more = store.maintain(files, Time(boot_ns() / 1_000), &retention)?;
+                Ok((has_more, store.points().next().map(|oldest| oldest.at_ms)))
             })
             .await?;
-        self.space.send_modify(|(space, _)| space.history = bytes);
+        lock(&self.share.reach).on_oldest(oldest_ms, was_tight, &retention);
         Ok(has_more)
     }
 

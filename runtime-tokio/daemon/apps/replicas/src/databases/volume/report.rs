@@ -21,6 +21,9 @@ use crate::databases::replica::{is_listed, shortage};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which changed figures are published. Each change is a write to the registry.
 const FIGURES_INTERVAL: Duration = Duration::from_secs(5);
+/// The problem of a history that has given way.
+const SHORT_HISTORY: &str = "the volumes' history is shorter than `keep`, because this node's disk \
+    lacked space: free some, or lower `keep`";
 
 /// The replica's part of the report.
 fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
@@ -36,6 +39,11 @@ fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
     }
     if report.lost {
         report.why = "the volumes' image is missing, damaged or was changed by hand".to_owned();
+    }
+
+    if replica.lacks_room() {
+        "this node's disk has no space to catch up with the volumes: free some"
+            .clone_into(&mut report.why);
     }
 
     if copy.writes_under().is_none() {
@@ -55,6 +63,15 @@ fn describe(replica: &Replica, me: NodeId, earlier_txid: u64) -> CopyReport {
         report.waits = !is_running;
         report.why = format!("{what}: {have} of {want} replicas are in sync. {help}");
     }
+
+    let set_aside = replica.set_aside().map(|node| {
+        format!(
+            "node {} has no space for the volumes, and is left out of their replicas: free space on its disk",
+            node.short()
+        )
+    });
+    report.why =
+        report.why.lines().map(str::to_owned).chain(set_aside).collect::<Vec<_>>().join("\n");
     report
 }
 
@@ -64,6 +81,9 @@ impl OpenVolume {
         let mut figures = VolumeReport::default();
         figures.image_bytes = space.image;
         figures.history_bytes = space.history;
+        let reach = *lock(&self.share.reach);
+        figures.history_since_ms = reach.oldest_ms;
+        figures.is_history_short = reach.cut_ms.is_some();
         let usage = self.mounts.latest.borrow().as_ref().map(Synced::usage);
         figures.used_bytes = usage.map(|usage| usage.used);
         figures.limit_bytes =
@@ -71,8 +91,8 @@ impl OpenVolume {
         figures
     }
 
-    /// Returns the warning for volumes that are nearly full.
-    fn space_warning(&self, figures: &VolumeReport) -> Option<String> {
+    /// Returns the warning for volumes that are nearly full. `tightest` has the least room for them.
+    fn space_warning(&self, figures: &VolumeReport, tightest: NodeId) -> Option<String> {
         let (used, limit) = figures.used_bytes.zip(figures.limit_bytes)?;
         let definition = self.definition()?;
         let remedy = if limit < self.limit(Some(&definition)) {
@@ -80,7 +100,7 @@ impl OpenVolume {
         } else if definition.volume_bytes() == Some(limit) {
             "raise their `size`"
         } else {
-            "free space on the smallest of their replicas' disks"
+            &format!("free space on node {}", tightest.short())
         };
         is_nearly_full(used, limit).then(|| {
             let [used, limit] = [used, limit].map(format_size);
@@ -106,14 +126,16 @@ impl OpenVolume {
             let unrepaired = self.note_damage().await?;
             let sample = move |replica: &Replica| {
                 let has_set = replica.machine().replication().registered().in_sync.is_some();
-                (describe(replica, me, earlier_txid), replica.position().txid, has_set)
+                let tightest = replica.limiting_peer().unwrap_or(me);
+                (describe(replica, me, earlier_txid), replica.position().txid, has_set, tightest)
             };
-            let (mut report, txid, has_set) = self.query(sample).await?;
+            let (mut report, txid, has_set, tightest) = self.query(sample).await?;
             earlier_txid = txid;
 
             let now = self.figures();
             let is_urgent = now.used_bytes.is_some() != figures.used_bytes.is_some()
-                || self.space_warning(&now).is_some() != self.space_warning(&figures).is_some();
+                || self.space_warning(&now, me).is_some()
+                    != self.space_warning(&figures, me).is_some();
             if is_urgent || measured_at.elapsed() >= FIGURES_INTERVAL {
                 figures = now;
                 measured_at = Instant::now();
@@ -131,7 +153,9 @@ impl OpenVolume {
 
             let mut notes =
                 vec![std::mem::take(&mut report.why), lock(&self.mounts.warning).clone()];
-            notes.extend(self.space_warning(&figures));
+            notes.extend(self.space_warning(&figures, tightest));
+            notes.extend(self.mounts.inode_warning());
+            notes.extend(figures.is_history_short.then(|| SHORT_HISTORY.to_owned()));
             notes.extend((unrepaired > 0).then(|| {
                 format!(
                     "{unrepaired} blocks are damaged, and no other replica has supplied them yet"

@@ -13,7 +13,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::ledger::Record;
 use super::scrub::Pass;
+use super::share::Share;
 use super::{Forwarder, Inner, OpenVolume, Outputs, Result, VolumeError, blocking, failed};
 use crate::databases::serve::next_opening;
 use crate::databases::{Open, ReplicaTask, opening};
@@ -30,6 +32,7 @@ struct StopOnDrop(OpenVolume);
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.0.fence();
+        self.0.share.entry.close();
         self.0.volume.stop();
     }
 }
@@ -40,7 +43,7 @@ impl ReplicaTask {
         let opening = next_opening();
         let running = StopOnDrop(self.open_volume(lock, opening).await?);
         let volume = &running.0;
-        volume.measure_space().await?;
+        volume.claim_share().await?;
 
         self.status.send_replace(Some(Status { opening, ..Status::default() }));
         self.open.send_replace(Some(Ok(Open::Volume(volume.clone()))));
@@ -53,6 +56,8 @@ impl ReplicaTask {
             Some(why) = failed => Err(VolumeError::NotOpen(why)),
             Err(error) = volume.forward_in_sync_set(self.registered.clone()) => Err(error),
             Err(error) = volume.maintain() => Err(error),
+            Err(error) = volume.keep_share() => Err(error),
+            Err(error) = volume.discard_when_cramped() => Err(error),
             Err(error) = volume.find_earlier_damage() => Err(error),
             Err(error) = volume.report(&not_created, |report| self.report(Some(report))) => Err(error),
             () = volume.create_if_new(self.registered.clone(), &not_created) => Ok(()),
@@ -65,6 +70,7 @@ impl ReplicaTask {
         if let Err(error) = volume.unmount_by_force().await {
             warn!(app = %self.spec.app, %error, "cannot unmount the volumes");
         }
+        volume.record_space().await;
         result?;
         while !volume.call(quorate_volume::Replica::close).await? {
             sleep(CLOSE_POLL).await;
@@ -83,6 +89,8 @@ impl ReplicaTask {
             options.old_copy = opening::current_set(node_context, spec).await?;
         }
 
+        let share =
+            Share::new(node_context.ledger.entry(&spec.folder)?, Record::read(&spec.folder));
         let outputs = Arc::new(Outputs {
             links: Mutex::default(),
             snapshots: Mutex::default(),
@@ -122,6 +130,7 @@ impl ReplicaTask {
             outputs,
             mounts: <_>::default(),
             space: watch::Sender::default(),
+            share,
             recorder: <_>::default(),
             loading: <_>::default(),
             scrub: Mutex::new(Pass::new(&damage)),
