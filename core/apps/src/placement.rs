@@ -32,7 +32,8 @@
 //!
 //! **Standbys.** A singleton's table also lists the next [`STANDBYS`] nodes. They campaign for its
 //! lock, so failover needs no placer. Of equally suitable nodes, those in the table stay, because they
-//! have the replicas; then come those that stand by for the fewest others. Affinity leaves an
+//! have the replicas; then come those that stand by for the fewest others. The first of them is the one
+//! that is first for the fewest others, so that a failure spreads a node's programs. Affinity leaves an
 //! application without any, unless it has a database: see `affinity`.
 //!
 //! Each node records in a [`timeline`] where applications have run, for operators.
@@ -229,6 +230,8 @@ struct Node<'a> {
     load: u64,
     /// The number of singletons for which it is a standby.
     standing_by: usize,
+    /// The number of those for which it is the first standby that is up.
+    next_in_line: usize,
 }
 
 /// The working state of planning: the nodes that are up, and the placement so far.
@@ -282,8 +285,13 @@ type ReasonSink<'t> = dyn FnMut(Arguments<'_>, Option<i64>) + 't;
 
 impl<'a> Planner<'a> {
     fn new(view: &'a View) -> Planner<'a> {
-        let node =
-            |id: &NodeId| Node { id: *id, card: view.cards.get(id), load: 0, standing_by: 0 };
+        let node = |id: &NodeId| Node {
+            id: *id,
+            card: view.cards.get(id),
+            load: 0,
+            standing_by: 0,
+            next_in_line: 0,
+        };
         let nodes: Vec<Node<'a>> = view.up.iter().map(node).collect();
         let mut labelled = SortedMap::<&str, Vec<bool>>::new();
         for (at, node) in nodes.iter().enumerate() {
@@ -309,7 +317,7 @@ impl<'a> Planner<'a> {
         for (name, app) in &view.apps {
             let now = field.now(name, app);
             field.assign(name, app, now);
-            field.standbys(name, app).into_iter().for_each(|at| field.nodes[at].standing_by += 1);
+            field.count_standbys(&field.standbys(name, app), |count| *count += 1);
         }
         field
     }
@@ -319,6 +327,12 @@ impl<'a> Planner<'a> {
         let is_singleton = app.definition.mode == Mode::Singleton;
         let standbys = self.view.table(name).iter().skip(1).filter(|_| is_singleton);
         standbys.filter_map(|id| self.index(id.0)).collect()
+    }
+
+    /// Applies `change` to the nodes' counts for one application's standbys.
+    fn count_standbys(&mut self, standbys: &[usize], change: fn(&mut usize)) {
+        standbys.iter().for_each(|at| change(&mut self.nodes[*at].standing_by));
+        standbys.iter().take(1).for_each(|at| change(&mut self.nodes[*at].next_in_line));
     }
 
     /// Among the closed maintenance windows of the application and of `nodes`, returns the one that
@@ -596,7 +610,7 @@ impl<'a> Planner<'a> {
         later: &mut Deferred,
     ) -> Table {
         let now = self.unassign(name, app);
-        self.standbys(name, app).into_iter().for_each(|at| self.nodes[at].standing_by -= 1);
+        self.count_standbys(&self.standbys(name, app), |count| *count -= 1);
         let kept = self.after_abort(name, app, &now);
         let is_updating = kept.is_some() || Trial::of(self.view, name).is_some();
         let now = kept.unwrap_or(now);
@@ -626,7 +640,7 @@ impl<'a> Planner<'a> {
                 false => Choice { scores: self.follower_scores(rules), ..choice }.standbys(&chosen),
             });
             from = self.holder(name).filter(|holder| !chosen.contains(holder));
-            table.iter().skip(1).for_each(|at| self.nodes[*at].standing_by += 1);
+            self.count_standbys(table.get(1..).unwrap_or_default(), |count| *count += 1);
         }
         self.order_canaries(name, &mut table);
         let id = |at: usize| Id(self.nodes[at].id);

@@ -177,8 +177,21 @@ impl Choice<'_> {
             (Reverse(self.stable_score(*at)), !table.contains(&Id(node.id)), node.standing_by)
         });
         standbys.truncate(STANDBYS);
-        // Their order is their priority, which must not change with other applications.
-        in_order(standbys.into_iter().map(|at| (self.stable_score(at), at)))
+
+        // Their order is their priority, which must not change with other applications. So those count only
+        // when the table changes anyway. Applications with affinity must all choose the same node.
+        let id = |at: usize| Id(self.planner.nodes[at].id);
+        let is_unchanged = table.first().copied() == chosen.first().copied().map(id)
+            && standbys.iter().all(|at| table.contains(&id(*at)));
+        let has_affinity = !self.app.definition.place.beside.is_empty()
+            || self.planner.followers.contains_key(self.name);
+        let rank = |at: usize| match is_unchanged {
+            _ if has_affinity => None,
+            true => table.iter().position(|it| *it == id(at)),
+            false => Some(self.planner.nodes[at].next_in_line),
+        };
+        standbys.sort_by_key(|at| (Reverse(self.stable_score(*at)), rank(*at), *at));
+        standbys
     }
 }
 

@@ -330,6 +330,20 @@ fn standbys_are_spread_over_the_nodes_and_stay_when_one_joins() {
 }
 
 #[test]
+fn the_programs_of_a_node_that_is_missing_are_spread_over_the_others() {
+    let names: Vec<String> = (0..30).map(|number| format!("app{number}")).collect();
+    let mut view = nodes(3);
+    for app in &names {
+        view = view.with(app, |_| {});
+        assert_eq!(view.apply_plan(Allowance::ALL).tables.len(), 1, "the others keep their order");
+    }
+    for pair in [[0, 1], [0, 2], [1, 0], [1, 2], [2, 0], [2, 1]] {
+        let count = names.iter().filter(|app| view.at(app)[..2] == pair).count();
+        assert_eq!(count, 5, "{pair:?} are the primary and its first standby");
+    }
+}
+
+#[test]
 fn a_pool_instance_leaves_an_ineligible_node_only_with_allowance() {
     let mut view = nodes(3).pool("web", 2);
     view.apply_plan(Allowance::ALL);

@@ -234,10 +234,11 @@ impl<'a> Planner<'a> {
             let mut others: Vec<_> = others.map(lasting).collect();
             others.sort_by_key(|(node, rank)| {
                 let is_new = !self.view.table(name).contains(&Id(*node));
-                (Reverse(*rank), is_new, self.standing_by(*node, name))
+                (Reverse(*rank), is_new, self.standing_by(*node, name, usize::MAX))
             });
-            let standbys = best(&others.into_iter().take(STANDBYS).collect());
-            table.nodes.extend(standbys.into_iter().map(Id));
+            others.truncate(STANDBYS);
+            self.order_standbys(app, &chosen, &mut others);
+            table.nodes.extend(others.into_iter().map(|(node, _)| Id(node)));
             table.from = self.holder(name).filter(|node| !chosen.contains(node)).map(Id);
         }
         let is_over = |it: &Moved| match (mode == Mode::Singleton, chosen.contains(&it.to.0)) {
@@ -254,12 +255,29 @@ impl<'a> Planner<'a> {
         table
     }
 
-    /// Counts the singletons for which `node` is a standby in the plan so far.
-    fn standing_by(&self, node: NodeId, except: &Name) -> usize {
+    /// Equal standbys keep their order while the table stays, and otherwise take turns at being first.
+    fn order_standbys(&self, app: &App, chosen: &[NodeId], standbys: &mut [(NodeId, Rank)]) {
+        let name = &app.definition.name;
+        let before: Vec<NodeId> = self.view.table(name).iter().map(|id| id.0).collect();
+        let stays =
+            before.first() == chosen.first() && standbys.iter().all(|it| before.contains(&it.0));
+        let has_affinity = !app.definition.place.beside.is_empty()
+            || self.view.apps().any(|(_, it)| it.definition.place.beside.contains(name));
+        let turn = |node: NodeId| match (has_affinity, stays) {
+            (true, _) => None,
+            (false, true) => before.iter().position(|it| *it == node),
+            (false, false) => Some(self.standing_by(node, name, 1)),
+        };
+        standbys.sort_by_key(|(node, rank)| (Reverse(*rank), turn(*node), *node));
+    }
+
+    /// Counts the singletons for which `node` is among the `first` standbys that are up, in the plan so far.
+    fn standing_by(&self, node: NodeId, except: &Name, first: usize) -> usize {
         let stands_by = |(name, app): &(&Name, &App)| {
             let planned = self.plan.tables.get(*name).filter(|_| !app.rests());
             let table = planned.map_or(self.view.placed(name), Option::as_ref);
-            table.is_some_and(|it| it.nodes.iter().skip(1).any(|id| id.0 == node))
+            let standbys = table.into_iter().flat_map(|it| it.nodes.iter().skip(1));
+            standbys.filter(|id| self.view.is_up(id.0)).take(first).any(|id| id.0 == node)
                 && app.definition.mode == Mode::Singleton
                 && *name != except
         };
