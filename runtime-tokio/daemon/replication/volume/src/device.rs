@@ -1,12 +1,12 @@
 //! The block device of a primary. Its calls block until the replica has an answer.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_volume::ext4::{Journal, Superblock};
 use quorate_volume::throttle::Sample;
-use quorate_volume::{Error, Io, Outcome, Replica, Session, ext4};
+use quorate_volume::{BLOCK_BYTES, Error, Io, Outcome, Replica, Session};
 
 use crate::host::{Failure, Volume};
 
@@ -36,8 +36,13 @@ pub trait Device: Send + Sync + 'static {
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal>;
     /// Makes a range read as zeros.
     fn discard(&self, range: Range<u64>) -> Result<(), Refusal>;
-    /// Makes what the file system has committed durable.
+    /// Returns whether a write must be [flushed](Device::flush) before it is answered. It is called once
+    /// for each write, in their order.
+    fn may_commit(&self, offset: u64, data: &[u8]) -> bool;
+    /// Makes all earlier writes durable.
     fn flush(&self) -> Result<(), Refusal>;
+    /// Fails if the device has failed. It does not wait for the replicas.
+    fn check(&self) -> Result<(), Refusal>;
 }
 
 /// The time during which at least one request was in progress.
@@ -74,10 +79,7 @@ pub struct Live {
     volume: Volume,
     session: Session,
     busy: Mutex<BusyTime>,
-    /// The number of writes that [may have committed](ext4::may_commit). Each counts once the replica has it.
-    commits: AtomicU64,
-    /// How many of them are durable. Invariant: `durable_commits <= commits`, and neither decreases.
-    durable_commits: AtomicU64,
+    journal: Mutex<Journal>,
     meter: Mutex<Meter>,
 }
 
@@ -89,8 +91,7 @@ impl Live {
             volume,
             session,
             busy: Mutex::default(),
-            commits: 0.into(),
-            durable_commits: 0.into(),
+            journal: Mutex::default(),
             meter: Mutex::default(),
         }
     }
@@ -112,8 +113,17 @@ impl Live {
         self.meter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes all earlier writes durable.
-    pub fn flush_all(&self) -> Result<(), Refusal> {
+    fn journal(&self) -> MutexGuard<'_, Journal> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_superblock(&self, offset: u64, data: &[u8]) {
+        if offset == 0 && data.len() >= BLOCK_BYTES {
+            self.journal().superblock = Superblock::read(data);
+        }
+    }
+
+    fn flush_all(&self) -> Result<(), Refusal> {
         let mut begun = None;
         self.request(|replica, io| {
             if begun.is_none() {
@@ -166,13 +176,15 @@ impl Live {
 
 impl Device for Live {
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Refusal> {
-        self.request(|replica, io| replica.read(io, self.session, offset, buffer))
+        self.request(|replica, io| replica.read(io, self.session, offset, buffer))?;
+        self.note_superblock(offset, buffer);
+        Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
         self.meter().unflushed.get_or_insert_with(|| (Instant::now(), 0)).1 += data.len() as u64;
         self.request(|replica, io| replica.write(io, self.session, offset, data))?;
-        self.commits.fetch_add(ext4::may_commit(offset, data).into(), Ordering::SeqCst);
+        self.note_superblock(offset, data);
         Ok(())
     }
 
@@ -180,19 +192,20 @@ impl Device for Live {
         self.request(|replica, io| replica.discard(io, self.session, &mut range))
     }
 
-    fn flush(&self) -> Result<(), Refusal> {
-        // Read before the flush, which may not cover a later write.
-        let commits = self.commits.load(Ordering::SeqCst);
-        if commits <= self.durable_commits.load(Ordering::SeqCst) {
-            let is_attached = self.volume.lock()?.replica.is_attached(self.session);
-            return is_attached.then_some(()).ok_or(Refusal::Fenced);
-        }
+    fn may_commit(&self, offset: u64, data: &[u8]) -> bool {
+        self.journal().may_commit(offset, data)
+    }
 
+    fn flush(&self) -> Result<(), Refusal> {
         let began = Instant::now();
         let covered = self.meter().unflushed.take();
         self.flush_all()?;
-        self.durable_commits.fetch_max(commits, Ordering::SeqCst);
         self.meter().on_flushed(began, covered);
         Ok(())
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let is_attached = self.volume.lock()?.replica.is_attached(self.session);
+        is_attached.then_some(()).ok_or(Refusal::Fenced)
     }
 }

@@ -1,5 +1,7 @@
 //! Shows a [`Device`] as a file, to which a loop device can be attached.
 
+mod writes;
+
 use std::cell::Cell;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -7,28 +9,39 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
     Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, Session, SessionACL,
-    WriteFlags,
+    Generation, INodeNo, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, Session, SessionACL, WriteFlags,
 };
 use nix::mount::{MsFlags, mount};
 use quorate_volume::{BLOCK_BYTES, MAX_VOLUME_BYTES};
 
 use crate::device::{Device, Refusal};
 use crate::kernel;
+use writes::{Answer, MAX_REQUESTS, Write};
 
-/// Number of threads, so that reads go on while a flush waits for the network.
-const THREADS: usize = 3;
 /// The attributes never change.
 const TTL: Duration = Duration::from_secs(1 << 30);
 const FILE: INodeNo = INodeNo(2);
 
-struct Served(Arc<dyn Device>);
+struct Served {
+    device: Arc<dyn Device>,
+    writes: SyncSender<Write<Written>>,
+}
+
+/// The reply to a write, and the write's length.
+struct Written(ReplyWrite, u32);
+
+impl Answer for Written {
+    fn send(self, has_succeeded: bool) {
+        if has_succeeded { self.0.written(self.1) } else { self.0.error(Errno::EIO) }
+    }
+}
 
 /// Mounts a file system at `directory`, and returns the path of the file that shows `device`. It is
 /// served until the connection is [aborted](crate::abort), or this process ends.
@@ -44,11 +57,20 @@ pub fn serve(device: Arc<dyn Device>, directory: &Path) -> io::Result<PathBuf> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("quorate"), directory, Some("fuse.quorate"), flags, Some(options.as_str()))?;
 
+    let (writes, queue) = mpsc::sync_channel(MAX_REQUESTS.into());
+    let served = Served { device: Arc::clone(&device), writes };
+    thread::Builder::new().name("volume-writes".to_owned()).spawn(move || {
+        kernel::become_io_flusher();
+        writes::perform(&*device, &queue);
+    })?;
+
+    // A second thread would reorder writes. With `journal_async_commit`, a commit block does not wait for the
+    // rest of its transaction, and ext4 cannot recover if it reaches a replica first.
     let mut config = Config::default();
-    config.n_threads = Some(THREADS);
+    config.n_threads = Some(1);
     // The loop device's requests have the credentials of whoever uses the volume. The directory's
     // parent keeps other users from the file.
-    let session = Session::from_fd(Served(device), connection.into(), SessionACL::All, config)?;
+    let session = Session::from_fd(served, connection.into(), SessionACL::All, config)?;
 
     // It ends with an error after an abort, which the users of the file see for themselves.
     let run = move || drop((session.run(), namespace));
@@ -77,13 +99,18 @@ fn attributes(inode: INodeNo) -> FileAttr {
     }
 }
 
+/// Marks the session's thread, which `fuser` starts, before it allocates for a request.
+fn prepare_thread() {
+    thread_local!(static IS_FLUSHER: Cell<bool> = const { Cell::new(false) });
+    if !IS_FLUSHER.replace(true) {
+        kernel::become_io_flusher();
+    }
+}
+
 impl Served {
     fn device(&self) -> &dyn Device {
-        thread_local!(static IS_FLUSHER: Cell<bool> = const { Cell::new(false) });
-        if !IS_FLUSHER.replace(true) {
-            kernel::become_io_flusher();
-        }
-        &*self.0
+        prepare_thread();
+        &*self.device
     }
 }
 
@@ -92,9 +119,8 @@ fn finish(reply: ReplyEmpty, result: &Result<(), Refusal>) {
 }
 
 impl Filesystem for Served {
-    /// Keeps the parts of one large write in order.
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        config.set_max_background(MAX_REQUESTS).expect("it is not zero");
         Ok(())
     }
 
@@ -147,9 +173,10 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.device().write(offset, data) {
-            Ok(()) => reply.written(data.len() as u32),
-            Err(_) => reply.error(Errno::EIO),
+        prepare_thread();
+        let answer = Written(reply, data.len() as u32);
+        if let Err(unsent) = self.writes.send(Write { offset, data: data.to_vec(), answer }) {
+            unsent.0.answer.send(false);
         }
     }
 
@@ -171,8 +198,9 @@ impl Filesystem for Served {
         finish(reply, &self.device().discard(offset..offset + length));
     }
 
+    /// What the file system has committed is [durable already](writes).
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        finish(reply, &self.device().flush());
+        finish(reply, &self.device().check());
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

@@ -82,7 +82,15 @@ impl Device for Scratch {
             .try_for_each(|start| self.write(start, &zeros(start)))
     }
 
+    fn may_commit(&self, _: u64, _: &[u8]) -> bool {
+        false
+    }
+
     fn flush(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
         Ok(())
     }
 }
