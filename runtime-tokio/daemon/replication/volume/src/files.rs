@@ -147,6 +147,10 @@ pub(crate) fn read_padded(
 }
 
 impl Disk for Files {
+    fn free(&mut self) -> Result<u64, Error> {
+        Ok(self.space()?.free)
+    }
+
     fn read(&mut self, file: File, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
         let Some(open) = self.get(file, false)? else {
             buffer.fill(0);

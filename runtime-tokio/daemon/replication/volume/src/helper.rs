@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use quorate_volume::capacity::Usage;
 use serde::{Deserialize, Serialize};
 
-pub use mounts::{limit_dirty_pages, withhold};
+pub use mounts::{lift_stale_limits, limit_dirty_pages, withhold};
 pub use table::has_mounts;
 
 /// The first argument of a helper.
@@ -129,6 +129,12 @@ pub struct Synced {
     pub device: u32,
     used: u64,
     free: u64,
+    /// How many files and directories it has.
+    #[serde(default)]
+    pub used_inodes: u64,
+    /// How many it can have. A helper of 0.3.0 reports none.
+    #[serde(default)]
+    pub inodes: u64,
 }
 
 impl Synced {

@@ -26,8 +26,19 @@ const MARK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of blocks that ext4 withholds by default, for metadata that cannot fail.
 const MIN_RESERVED_BLOCKS: u64 = 4_096;
 
+/// Returns the file of the loop device that is mounted at `root`.
+fn loop_device(root: &Path) -> Result<PathBuf> {
+    let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
+    let link = Path::new("/sys/dev/block").join(&mount.device);
+    let name = fs::read_link(&link).map_err(failed("read", &link))?;
+    Ok(Path::new("/dev").join(name.file_name().unwrap_or_default()))
+}
+
 pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
     tools::mount(image, root)?;
+    // Without it the volume is as safe, but slower, and its reads wait behind its writes.
+    let _ = tools::use_direct_io(&loop_device(root)?);
+
     let list = || {
         fs::read_dir(root)?
             .try_for_each(|it| writeln!(io::stdout(), "{}", it?.file_name().display()))
@@ -63,6 +74,18 @@ pub(super) fn bind(root: &Path, volumes: &[Directory], owner: Option<Owner>) -> 
 /// Makes writers wait while the loop device with this minor number has `bytes` of dirty pages.
 pub fn limit_dirty_pages(device: u32, bytes: u64) {
     set_dirty_limit(&format!("7:{device}"), Some(bytes));
+}
+
+/// Lifts the limits of the loop devices that are not in use. When a container is killed, its mounts end
+/// without anyone to do that.
+pub fn lift_stale_limits() {
+    for entry in fs::read_dir("/sys/class/bdi").into_iter().flatten().flatten() {
+        let device = entry.file_name().to_string_lossy().into_owned();
+        let is_attached = Path::new("/sys/dev/block").join(&device).join("loop").exists();
+        if device.starts_with("7:") && !is_attached {
+            set_dirty_limit(&device, None);
+        }
+    }
 }
 
 /// Sets or lifts the limit. It belongs to the loop device, which outlives the mount.
@@ -154,10 +177,15 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
             return Err(HelperError::Unmounted(path.clone()));
         }
 
+        // ext4 leaves the inode tables out of its figures, but what is used of them takes space in the image.
+        let used_inodes = status.f_files.saturating_sub(status.f_ffree);
         let synced = Synced {
             device: rustix::fs::minor(device as _),
-            used: (status.f_blocks - status.f_bfree) * status.f_frsize,
+            used: (status.f_blocks - status.f_bfree) * status.f_frsize
+                + used_inodes * tools::INODE_BYTES,
             free: status.f_bfree * status.f_frsize,
+            used_inodes,
+            inodes: status.f_files,
         };
         let line = serde_json::to_string(&synced).expect("numbers can be encoded");
         writeln!(io::stdout(), "{line}").map_err(failed("write", "stdout".as_ref()))?;

@@ -24,6 +24,8 @@ const FEATURES: &str = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,ext
 /// flush instead of two. The inode tables need no zeros, because the image has them.
 const MOUNT_OPTIONS: &str = "loop,noatime,nodev,nosuid,data=journal,journal_async_commit,discard,\
     noinit_itable,errors=remount-ro";
+/// The size of an inode, as `format` sets it.
+pub(super) const INODE_BYTES: u64 = 256;
 /// Bounds of the journal's size, in MiB.
 const JOURNAL_MIB: (u64, u64) = (16, 64);
 
@@ -59,8 +61,9 @@ pub(super) fn format(image: &Path, bytes: u64) -> Result<()> {
     created.and_then(|file| file.set_len(bytes)).map_err(failed("create", image))?;
     let journal = format!("size={}", (bytes >> 26).clamp(JOURNAL_MIB.0, JOURNAL_MIB.1));
     let lazy = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+    // There is an inode for each block. Their tables take no space until they are used.
     let layout = [
-        "-q", "-F", "-b4096", "-I256", "-i16384", "-m0", "-O", FEATURES, "-E", lazy, "-J", &journal,
+        "-q", "-F", "-b4096", "-I256", "-i4096", "-m0", "-O", FEATURES, "-E", lazy, "-J", &journal,
     ];
     let mut arguments: Vec<&dyn AsRef<OsStr>> = layout.iter().map(|it| it as _).collect();
     arguments.push(&image);
@@ -85,6 +88,11 @@ pub(super) fn check(image: &Path) -> Result<()> {
 /// Mounts through a new loop device, which the kernel removes with the last mount.
 pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
     run("mount", &[&"-t", &"ext4", &"-o", &MOUNT_OPTIONS, &image, &root], 1)
+}
+
+/// Makes a loop device pass on its reads and writes without waiting for earlier ones.
+pub(super) fn use_direct_io(device: &Path) -> Result<()> {
+    run("losetup", &[&"--direct-io=on", &device], 1)
 }
 
 /// An interrupted run leaves the file system marked as having errors, and a repair then completes it.

@@ -13,14 +13,15 @@ use quorate_programs::images::Need;
 use quorate_programs::private::check_passable;
 use quorate_runtime_tokio::task;
 use quorate_volume::BLOCK_BYTES;
+use quorate_volume::capacity::is_nearly_full;
 use quorate_volume::ext4::Superblock;
 use quorate_volume_host::helper::{
-    DEVICE, Directory, Owner, ROOT, Synced, Task, has_mounts, withhold,
+    DEVICE, Directory, Owner, ROOT, Synced, Task, has_mounts, lift_stale_limits, withhold,
 };
 use quorate_volume_host::{Device, Live};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -67,6 +68,17 @@ impl Mounts {
     pub(super) fn barrier(&self) -> Option<Barrier> {
         lock(&self.barrier).clone()
     }
+
+    /// Returns the warning for a file system that will soon take no more files, whatever space is free.
+    pub(super) fn inode_warning(&self) -> Option<String> {
+        let Synced { used_inodes, inodes, .. } = self.latest.borrow().clone()?;
+        (inodes > 0 && is_nearly_full(used_inodes, inodes)).then(|| {
+            format!(
+                "the volumes have most of the {inodes} files and directories that they may hold (inodes): \
+                 delete some, raise their `size`, or enlarge the disks and restart the application"
+            )
+        })
+    }
 }
 
 /// Returns the directory of an application's mount points. The table of mounts has paths without links.
@@ -100,12 +112,18 @@ pub(super) async fn clean_up(binary: &Path, directory: &Path) -> Result<()> {
 /// Removes the mounts that an earlier run of this node has left, and the copy of an interrupted import.
 pub async fn clean_up_all(binary: &Path, apps: &Path) {
     let names = fs::read_dir(apps).into_iter().flatten().flatten();
-    let names: Vec<Name> = names.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    let mut names: Vec<Name> =
+        names.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
     for app in &names {
         let replica = apps.join(app.as_str()).join("database").join(IMAGE);
         remove(&replica.join(quorate_volume::File::Seed.to_string()));
     }
-    for app in names.iter().filter(|app| apps.join(app.as_str()).join(MOUNTS).exists()) {
+
+    names.retain(|app| apps.join(app.as_str()).join(MOUNTS).exists());
+    if !names.is_empty() {
+        lift_stale_limits();
+    }
+    for app in &names {
         if let Err(error) = clean_up(binary, &directory(apps, app)).await {
             warn!(%app, %error, "cannot unmount the volumes of an earlier run");
         }
@@ -335,8 +353,9 @@ impl OpenVolume {
         };
 
         let adjust = async {
+            let mut terms = self.share.subscribe();
             loop {
-                sleep(ADJUST_INTERVAL).await;
+                let _ = timeout(ADJUST_INTERVAL, terms.changed()).await;
                 let Some(synced) = self.mounts.latest.borrow().clone() else { continue };
                 let error = self.adjust(&synced, &definition).err();
                 let warning = error.map(|why| {
@@ -364,8 +383,11 @@ impl OpenVolume {
 
     /// Withholds the free space that the volumes may not use.
     fn adjust(&self, synced: &Synced, definition: &Definition) -> Result<()> {
-        let bytes = synced.usage().withheld(self.limit(Some(definition)));
-        withhold(synced.device, bytes).map_err(failed("write to", "/sys/fs/ext4".as_ref()))
+        let limit = self.limit(Some(definition));
+        self.share.withhold(|allowed| {
+            let bytes = synced.usage().withheld(allowed.min(limit));
+            withhold(synced.device, bytes).map_err(failed("write to", "/sys/fs/ext4".as_ref()))
+        })
     }
 
     /// Unmounts the volumes, if they are mounted, and waits until the replicas have all their data.
@@ -383,8 +405,7 @@ impl OpenVolume {
                 &Task::Unmount(self.live_directory().join(ROOT)),
             )
             .await;
-            let flush =
-                move || device.flush_all().map_err(|why| VolumeError::Helper(why.to_string()));
+            let flush = move || device.flush().map_err(|why| VolumeError::Helper(why.to_string()));
             saved = saved.and(blocking(flush).await);
         }
         self.release().await.and(saved)
@@ -419,6 +440,7 @@ impl OpenVolume {
     async fn release(&self) -> Result<()> {
         *lock(&self.mounts.barrier) = None;
         lock(&self.mounts.warning).clear();
+        self.share.on_unmounted();
         self.fence();
         clean_up(&self.node_context.binary, &self.live_directory()).await
     }
