@@ -13,7 +13,7 @@ use quorate_core::cluster::{
 };
 use quorate_core::log::{Ballot, Repair, TimingBounds};
 use quorate_core::machine::sorted::SortedMap;
-use quorate_core::registry::{self, Query, Reply};
+use quorate_core::registry::{self, Level, Query, Reply};
 use quorate_sim::{
     Damage, Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, Span, Swarm, System, View, When,
     mismatch, ms, secs,
@@ -110,7 +110,7 @@ impl Hazards {
         members.voters.contains(&id) || node == LEARNER && members.has(&id)
     }
 
-    /// Founds the cluster, or adds a missing node. Repeats until all are members.
+    /// Founds the cluster, raises its level, or adds a missing node. Repeats until all are members.
     fn grow(&mut self, cx: &mut HostCx<'_, Self>) {
         let view = cx.view();
         let Some(Process { cluster, .. }) = view.machine(cx.node()) else { return };
@@ -121,6 +121,8 @@ impl Hazards {
         let add = Request::Add { node: self.id(missing), seat: self.seats[missing] };
         if cluster.id().is_none() && !self.is_redundant {
             command(cx, Command::Init { ticket: 0 });
+        } else if cluster.levels().cluster < Level::V3.number() {
+            self.ask(|_| Request::Upgrade { level: Level::V3.number() }, cx);
         } else if !is_waiting && (missing != LEARNER || view.healed().is_some()) {
             self.ask(|_| add, cx);
         }
@@ -237,7 +239,7 @@ impl System for Hazards {
 
     fn boot(&self, node: usize) -> Process {
         let config = Config { compact_entries: 30, keep_entries: 5, ..Config::default() };
-        let mut cluster = Cluster::new(config);
+        let mut cluster = Cluster::new(config).rising_on_request();
         if self.storage[node].is_suspect {
             cluster.stand_aside();
         }
