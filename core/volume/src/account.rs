@@ -195,13 +195,15 @@ impl<K: Ord> Account<K> {
         let unused = |(entry, it): (&Entry, &Charge)| entry.promised.saturating_sub(it.base);
         let unused: u64 = self.open.values().zip(charges).map(unused).sum();
         let mut unpromised = pool.saturating_sub(unused);
+        let overpromised = unused.saturating_sub(pool);
         // Other files take promised space all the time, and the reserve covers a little of that.
         let mut is_wanted = unused > pool + reserve / 4;
 
         let shares = divide(pool, charges);
         for ((entry, charge), share) in self.open.values_mut().zip(charges).zip(shares) {
             let target = (charge.base + share).saturating_sub(deficit);
-            let held = entry.promised.max(charge.base);
+            // What was allocated without a promise may be deleted by now, and promised to another volume.
+            let held = entry.promised.max(charge.base.saturating_sub(overpromised));
             let bytes = target.min(held + unpromised);
             unpromised -= bytes.saturating_sub(held);
             is_wanted |= target - bytes > share / 8;
