@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::Change;
-use crate::definition::{has_artifact, write_definition};
+use crate::definition::{PATH, WRONG_PATH, has_artifact, write_definition};
 use crate::ingress;
 use crate::plan::{AppAction, CLUSTER, Definition, HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::require;
@@ -42,6 +42,24 @@ pub async fn follow(world: &World, primary: Host, host: Host) -> Output {
             &format!("zone follow {ticket} {}", write_definition(world, host, Definition::Correct)),
         )
         .await
+}
+
+/// Returns `line` with the answers that its refusal advises, if it asks about the database's path.
+/// No definition gives a reason for any other question, so those stay unanswered.
+fn with_answers(line: &str, refusal: &Output) -> Option<String> {
+    let options = [PATH, WRONG_PATH].map(|path| format!("--without {path}"));
+    let advised: Vec<_> = options.into_iter().filter(|it| refusal.stderr.contains(it)).collect();
+    (refusal.is_refused() && !advised.is_empty()).then(|| format!("{line} {}", advised.join(" ")))
+}
+
+/// Applies the correct definition, also in place of one with the mistyped path.
+pub async fn apply_correct(world: &World, host: Host) -> Output {
+    let line = format!("app apply {}", write_definition(world, host, Definition::Correct));
+    let output = world.run(host, &line).await;
+    match with_answers(&line, &output) {
+        Some(line) => world.run(host, &line).await,
+        None => output,
+    }
 }
 
 pub async fn perform(world: &World, host: Host, action: AppAction) {
@@ -85,10 +103,14 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     let backup_time = world.backup.borrow().as_ref().and_then(|backup| backup.finished);
     let is_seamless = matches!(action, A::Move(_) | A::Restart | A::Drain(_) | A::Apply(_));
     let must_serve = is_seamless && was_healthy && !is_mistake && !was_excused;
-    let output = match world.features.ingress && must_serve {
+    let mut output = match world.features.ingress && must_serve {
         true => ingress::under_load(world, &change, host, &line.0).await,
         false => change.run(host, &line.0).await,
     };
+    // The operator also confirms a mistyped path, which must lose no data either.
+    if let Some(line) = with_answers(&line.0, &output) {
+        output = change.run(host, &line).await;
+    }
     world.shop.borrow_mut().uploads.restore(match action {
         A::RestoreTime => Instant::now().checked_sub(RESTORE_AGE),
         A::RestoreBackup => backup_time,

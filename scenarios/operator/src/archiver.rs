@@ -26,6 +26,8 @@ pub enum Request {
     Start(Config),
     /// What a commit of the program waits for.
     Barrier,
+    /// What a reply of the program waits for.
+    Capture,
     /// The periodic capture, and the freeing of space.
     Maintain,
     Stop,
@@ -74,6 +76,7 @@ pub fn serve(seed: &str) {
                 quorate_files::Archiver::start(&config, progress).map(|it| archiver = Some(it))
             }
             (Request::Barrier, Some(it)) => it.capture(Scope::Closed, progress),
+            (Request::Capture, Some(it)) => it.capture(Scope::All, progress),
             (Request::Maintain, Some(it)) => {
                 it.capture(Scope::All, progress).and_then(|()| it.sweep()).map(drop)
             }

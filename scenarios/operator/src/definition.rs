@@ -6,13 +6,16 @@ use crate::{confinement, ingress, services, snapshots};
 
 /// The schema version whose migration fails after it has deleted every order.
 pub const BROKEN: i64 = 3;
+/// The path of the database, and its mistyped form.
+pub const PATH: &str = "main.db";
+pub const WRONG_PATH: &str = "mian.db";
 
 /// Writes a definition for the zone of `host`, and returns the file's name.
 pub fn write_definition(world: &World, host: Host, version: Definition) -> String {
     let update = if version == Definition::WrongOnTrial { "update = {}\n" } else { "" };
     let program =
         if version == Definition::WrongProgram || !update.is_empty() { "shpo" } else { "shop" };
-    let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
+    let path = if version == Definition::WrongPath { WRONG_PATH } else { PATH };
     let copies = if host == REMOTE { 1 } else { 2 };
     let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
     let Features { uploads, confined, sharing, snapshots, deploys, ingress, .. } = world.features;

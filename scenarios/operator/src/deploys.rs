@@ -63,6 +63,8 @@ pub async fn hold(world: &World, host: Host, env: &Value, gate: &mut Gate) -> Re
         let mut database = Connection::open(variable("QUORATE_DATABASE_MAIN"));
         match order {
             Order::Stop => return Err(EXITED.to_owned()),
+            // A migration writes no files.
+            Order::Capture => gate.captured().await,
             Order::Begin => {
                 let found = database.query("SELECT version FROM migrations").unwrap_or_default();
                 let is_migrated = found.contains(&schema) && schema != BROKEN;

@@ -24,6 +24,8 @@ pub enum Order {
     Begin,
     /// Run the release command or a job, under this number.
     Run(u64),
+    /// Replicate the directories, for a reply that waits for them.
+    Capture,
     Stop,
 }
 
@@ -73,6 +75,11 @@ impl Gate {
     /// Reports the end of a command.
     pub async fn ran(&mut self, number: u64, is_ok: bool) {
         self.send(json!({ "ran": [number, { "Ok": { "Code": i32::from(!is_ok) } }] })).await;
+    }
+
+    /// Reports that the replicas have all that the program has written to its directories.
+    pub async fn captured(&mut self) {
+        self.send("captured".into()).await;
     }
 
     pub async fn started(&mut self) {

@@ -116,20 +116,33 @@ impl Program {
         let mut next_order = Instant::now();
         loop {
             let has_node = gate.has_node();
-            tokio::select! {
+            let is_capture = tokio::select! {
                 biased;
                 () = crash.notified() => break,
-                order = gate.next() => {
-                    if let Order::Run(number) = order {
+                order = gate.next() => match order {
+                    Order::Capture => true,
+                    Order::Run(number) => {
                         deploys::on_job(&self.world, self.host, first_minute);
                         gate.ran(number, true).await;
                         continue;
                     }
-                    self.database.close();
-                    return Ok(EXITED);
+                    Order::Begin | Order::Stop => {
+                        self.database.close();
+                        return Ok(EXITED);
+                    }
+                },
+                () = sleep_until(next_order), if has_node => {
+                    next_order = Instant::now() + COMMIT_INTERVAL;
+                    false
                 }
-                () = sleep_until(next_order), if has_node => next_order = Instant::now() + COMMIT_INTERVAL,
-            }
+            };
+            let task = async {
+                if is_capture {
+                    capture(gate, archiver).await
+                } else {
+                    self.work(gate, archiver).await
+                }
+            };
             tokio::select! {
                 biased;
                 () = crash.notified() => {
@@ -137,7 +150,7 @@ impl Program {
                     *archiver = None;
                     break;
                 }
-                result = self.work(gate, archiver) => result?,
+                result = task => result?,
             }
         }
         Ok("it was killed by signal 11")
@@ -209,4 +222,12 @@ impl Program {
         }
         Ok(is_acknowledged)
     }
+}
+
+/// Replicates the directories, and lets the node release the replies that wait for them.
+async fn capture(gate: &mut Gate, archiver: &mut Option<Archiver>) -> Result<(), String> {
+    let archiver = archiver.as_mut().expect("only a program with directories is asked");
+    archiver.perform(Request::Capture, gate).await?;
+    gate.captured().await;
+    Ok(())
 }

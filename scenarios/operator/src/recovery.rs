@@ -6,12 +6,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::apps::{follow, new_archive, new_database};
+use crate::apps::{apply_correct, follow, new_archive, new_database};
 use crate::cluster::role;
-use crate::definition::write_definition;
 use crate::disks::{FOUNDER, give_token};
 use crate::ledger::Contents;
-use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE, is_same_zone};
+use crate::plan::{CLUSTER, Fault, HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::{Property, fail, require, say};
 use crate::world::{Notes, World, eventually};
 use crate::{confinement, deploys, events, ingress, inspect, mirror, services, stores};
@@ -297,8 +296,7 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
         deploys::set_secret(world, primary).await;
     }
     if output.code == 3 || is_wrong || advice.contains("apply the definition file again") {
-        let file = write_definition(world, primary, Definition::Correct);
-        let applied = world.run(primary, &format!("app apply {file}")).await;
+        let applied = apply_correct(world, primary).await;
         world.notes.borrow_mut().may_lack_artifact &= !applied.is_ok();
         if applied.stderr.contains("quorate secret set") {
             deploys::set_secret(world, primary).await;
@@ -391,15 +389,7 @@ async fn restore_zones(
         if is_last_resort || !has_shop {
             // "After `zone part` or `app remove` in the primary zone".
             world.run(*primary, "app remove shop").await;
-            world
-                .run(
-                    *primary,
-                    &format!(
-                        "app apply {}",
-                        write_definition(world, *primary, Definition::Correct)
-                    ),
-                )
-                .await;
+            apply_correct(world, *primary).await;
         }
         return (None, problem);
     }
@@ -409,12 +399,7 @@ async fn restore_zones(
     let is_unlinked =
         status["warning"].as_str().is_some_and(|warning| warning.contains("quorate app remove"));
     if status["state"] == "follows" && has_wrong_definition(world, *standby).await {
-        world
-            .run(
-                *standby,
-                &format!("app apply {}", write_definition(world, *standby, Definition::Correct)),
-            )
-            .await;
+        apply_correct(world, *standby).await;
     } else if status["state"] == "follows" && is_current && status["warning"].is_null() {
         return (Some(*primary), None);
     } else if !has_shop || is_unlinked || (status.is_null() && is_last_resort) {

@@ -70,6 +70,7 @@ async fn watchdog(world: Rc<World>, node: Process, socket: Socket) -> u8 {
                 }
                 it.orders.extend(command["run"][0].as_u64().map(Order::Run));
                 it.orders.extend((command == "begin").then_some(Order::Begin));
+                it.orders.extend((command == "capture").then_some(Order::Capture));
                 if command == "stop" || it.is_disconnected {
                     it.stop_at.get_or_insert(Instant::now() + STOP_TIME);
                 }
