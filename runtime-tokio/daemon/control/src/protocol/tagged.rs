@@ -78,10 +78,8 @@ fn split_leading_tag(object: &[u8], tag: &str) -> Option<(String, Vec<u8>)> {
     let length = rest.iter().position(|byte| !byte.is_ascii_lowercase() && *byte != b'_')?;
     let (name, rest) = rest.split_at(length);
 
-    let fields = match rest {
-        [b'"', b',', fields @ ..] | [b'"', fields @ ..] => fields,
-        _ => return None,
-    };
+    let fields = rest.strip_prefix(b"\"")?;
+    let fields = fields.strip_prefix(b",").unwrap_or(fields);
     Some((String::from_utf8(name.to_vec()).ok()?, [b"{", fields].concat()))
 }
 
