@@ -103,7 +103,7 @@ pub enum Error {
     },
     /// The replica has given its outdated contents up.
     #[error(
-        "its disk has no space for both its outdated copy and the current one, so it starts anew"
+        "its disk has no space for both its outdated copy and the current one, so it copies the whole volume"
     )]
     Discarded,
 }

@@ -115,7 +115,7 @@ impl Promises {
         }
     }
 
-    /// Returns the terms that hold now, and the notes to send. `binds` tells whose offers count.
+    /// Returns the current terms, and the messages to send. `binds` selects the replicas whose offers limit the volume.
     pub fn exchange(
         &mut self,
         me: NodeId,

@@ -190,7 +190,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the standbys that this primary does without, because they lack space.
+    /// Returns the standbys that this primary excludes from replication, because they lack space.
     pub fn set_aside(&self) -> impl Iterator<Item = NodeId> {
         self.rooms.aside.keys().copied()
     }

@@ -1,4 +1,4 @@
-//! What `quorate status` and `quorate doctor` say about the flight recorder.
+//! The flight recorder's state in `quorate status` and `quorate doctor`.
 
 use std::path::PathBuf;
 

@@ -186,7 +186,7 @@ pub struct MemberDoc {
     pub entries: u64,
 }
 
-/// A node's standing in a store.
+/// A node's membership state in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Membership {

@@ -7,7 +7,7 @@ use crate::client::text::short;
 use crate::protocol::health::{HealthDoc, NodeHealthDoc, NodeState};
 use crate::protocol::{CheckDoc, Failure, StatusDoc};
 
-/// Prints what a node's status says about the node `who`, or about itself.
+/// Prints the details of the node `who` from a status, by default those of the reporting node.
 pub(super) fn print(status: StatusDoc, who: Option<&str>, out: &mut Output) -> Result<(), Failure> {
     let outdated = || Failure::refused("the running node is older: restart it");
     let HealthDoc { nodes, mut problems, .. } = status.health.ok_or_else(outdated)?;

@@ -53,7 +53,7 @@ impl Share {
 
     /// Calls `apply` with the number of bytes to which it must limit the file system.
     pub(super) fn withhold(&self, apply: impl FnOnce(u64) -> Result<()>) -> Result<()> {
-        // Before the terms are read, so that no later round counts as complete for lack of a mount.
+        // Mark the volume as mounted before reading the terms. While it is unmounted, every round counts as complete.
         self.withheld.send_modify(|round| _ = round.get_or_insert(0));
         let terms = *self.terms.borrow();
         apply(terms.allowed)?;
