@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::disk::{Disk, Error, File};
 use crate::patch::{BLOCK_BYTES, offset_of};
-use crate::tree::Leaf;
+use crate::tree::{Leaf, leaf_of};
 
 /// What a discarded block adds to a batch's weight. It has no data, but the history may have to save
 /// what it replaces.
@@ -26,6 +26,8 @@ pub(crate) struct Batch {
     pub(crate) leaves: BTreeMap<u32, DirtyLeaf>,
     /// A measure of its memory and of the work to write it, in bytes.
     pub(crate) weight: usize,
+    /// Whether it has a block that is not from a change in the log.
+    pub(crate) has_unlogged: bool,
 }
 
 impl Batch {
@@ -40,10 +42,16 @@ impl Batch {
     pub(crate) fn put(&mut self, number: u32, block: u32, sum: u64, data: Bytes) -> u64 {
         let leaf = self.leaves.get_mut(&number).expect("the leaf has been added");
         let previous = leaf.sums.get(block);
-        self.weight += data.len().max(DISCARD_WEIGHT);
+        let bytes = data.len();
         leaf.sums.set(block, sum);
-        leaf.blocks.insert(block, data);
+        let is_new = leaf.blocks.insert(block, data).is_none();
+        self.weight += bytes.max(if is_new { DISCARD_WEIGHT } else { 0 });
         previous
+    }
+
+    /// Returns a block's data, if it has changed.
+    pub(crate) fn block(&self, block: u32) -> Option<&Bytes> {
+        self.leaves.get(&leaf_of(block))?.blocks.get(&block)
     }
 }
 

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, Error, File, frame, unframe};
 
-const VERSION: u32 = 1;
+/// From version 2 on, a change in the log may have a [`Part`](crate::body::Part).
+const VERSION: u32 = 2;
 /// Space for each of the two copies, in bytes. The longest history needs about 20 kB.
 const SLOT_BYTES: usize = 32 << 10;
 
@@ -47,7 +48,7 @@ impl Checkpoint {
         disk.read(File::Checkpoint, 0, &mut bytes)?;
         let Some(body) = bytes.chunks(SLOT_BYTES).find_map(unframe) else { return Ok(None) };
         match postcard::take_from_bytes(body) {
-            Ok((VERSION, rest)) => Ok(postcard::from_bytes(rest).ok()),
+            Ok((1..=VERSION, rest)) => Ok(postcard::from_bytes(rest).ok()),
             Ok((version, _)) => Err(Error::TooNew(version)),
             Err(_) => Ok(None),
         }

@@ -60,6 +60,12 @@ pub enum Error {
     /// The primary's change does not lead to the checksum that it states.
     #[error("it differs from the primary, and is compared with it")]
     Diverged,
+    /// The journal of the mounted file system does not have the format that its superblock states.
+    #[error(
+        "the kernel has written something to the journal that this version cannot read. Nothing that \
+         was acknowledged is lost: report this, with the kernel's version"
+    )]
+    Journal,
     /// The history does not have this restore point.
     #[error("this node no longer has the state at that time")]
     NoPoint(u64),

@@ -1,91 +1,79 @@
 //! The parts of ext4's format on which decisions about a volume depend.
 
+pub(crate) mod jbd2;
+
+use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::patch::MAX_VOLUME_BYTES;
+use crate::patch::{BLOCK_BYTES, MAX_VOLUME_BYTES};
 
 /// Offset of the superblock in the device's first block, in bytes.
-const OFFSET: usize = 1_024;
+pub(crate) const OFFSET: usize = 1_024;
 const MAGIC: u32 = 0xef53;
 const STATE_HAS_ERRORS: u32 = 2;
 const FEATURE_RECOVER: u32 = 4;
 const FEATURE_64BIT: u32 = 0x80;
-/// The first bytes of each of the journal's own blocks, such as a commit block.
-const JOURNAL_MAGIC: [u8; 4] = [0xc0, 0x3b, 0x39, 0x98];
-/// An image that was made elsewhere may have blocks of this many bytes.
-const SMALLEST_BLOCK: u64 = 1_024;
+const FEATURE_METADATA_CHECKSUMS: u32 = 0x400;
 /// Offset of the superblock's copy of the extent tree of the journal.
 const JOURNAL_TREE: usize = 0x10c;
 const EXTENT_MAGIC: u32 = 0xf30a;
-/// The types of the journal's blocks that begin a transaction, and of the one that ends it.
-const DESCRIPTOR_BLOCK: u32 = 1;
-const REVOKE_BLOCK: u32 = 5;
-const COMMIT_BLOCK: u32 = 2;
+/// Maximum number of extents in a tree of one level.
+const MAX_EXTENTS: usize = 4;
 
-/// Follows the writes to a device, to tell which of them must be durable before they are answered.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Journal {
-    /// The last superblock that was read or written. Without one, the journal may be anywhere.
-    pub superblock: Option<Superblock>,
-    /// The number of the last transaction whose commit block was written.
-    committed: Option<u32>,
-    /// Whether a later transaction has begun. Its commit block will make its other blocks durable.
-    is_open: bool,
+/// Where the blocks of a journal are. A *position* counts them from its own superblock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extents {
+    /// The first block and the length of each. Those that are not used are empty.
+    runs: [(u32, u32); MAX_EXTENTS],
 }
 
-impl Journal {
-    /// Returns whether the next write, at `offset`, may complete a transaction, or record an error.
-    ///
-    /// With `data=journal`, nothing else makes data durable. An fsync goes on to write the same data to its
-    /// place. That write only has to precede later ones, as it does in a volume anyway, so it need not wait.
-    /// The kernel records an inconsistency in the superblock, and writes nothing after that.
-    #[must_use]
-    pub fn may_commit(&mut self, offset: u64, data: &[u8]) -> bool {
-        let (start, end) = self.superblock.and_then(|it| it.journal).unwrap_or((0, u64::MAX));
-        let is_inside = offset < end && offset + data.len() as u64 > start;
-        let mut may_commit = offset <= OFFSET as u64 || !offset.is_multiple_of(SMALLEST_BLOCK);
-
-        for (kind, number) in data.chunks(SMALLEST_BLOCK as usize).filter_map(journal_header) {
-            match kind {
-                // A file may contain such blocks. But a foreign image's superblock may also be wrong.
-                _ if !is_inside => may_commit = true,
-                DESCRIPTOR_BLOCK | REVOKE_BLOCK => self.is_open = self.committed != Some(number),
-                COMMIT_BLOCK => {
-                    (self.committed, self.is_open) = (Some(number), false);
-                    may_commit = true;
-                }
-                _ => may_commit = true,
-            }
+impl Extents {
+    /// Reads the journal's extent tree, unless it has several levels or a hole, or ends beyond `blocks`.
+    fn read(word: impl Fn(usize) -> Option<u32>, blocks: u64) -> Option<Extents> {
+        let header = word(JOURNAL_TREE)?;
+        let (count, depth) = (header as usize >> 16, word(JOURNAL_TREE + 4)? >> 16);
+        if header & 0xffff != EXTENT_MAGIC || depth != 0 || !(1..=MAX_EXTENTS).contains(&count) {
+            return None;
         }
 
-        // A block that has been overtaken by its commit block completes the transaction itself.
-        may_commit || is_inside && !self.is_open
-    }
-}
-
-/// Returns the type and the transaction of one of the journal's own blocks.
-fn journal_header(block: &[u8]) -> Option<(u32, u32)> {
-    let fields = block.strip_prefix(&JOURNAL_MAGIC)?;
-    let word = |at: usize| Some(u32::from_be_bytes(*fields.get(at..)?.first_chunk()?));
-    Some((word(0)?, word(4)?))
-}
-
-/// Returns a range of blocks that contains the journal, unless its extent tree has several levels.
-fn journal_blocks(word: impl Fn(usize) -> Option<u32>) -> Option<Range<u64>> {
-    let header = word(JOURNAL_TREE)?;
-    let (extents, depth) = (header as usize >> 16, word(JOURNAL_TREE + 4)? >> 16);
-    if header & 0xffff != EXTENT_MAGIC || depth != 0 || extents > 4 {
-        return None;
+        let mut extents = Extents::default();
+        for number in 0..count {
+            let at = JOURNAL_TREE + 12 * (number + 1);
+            let (position, length_and_high, start) = (word(at)?, word(at + 4)?, word(at + 8)?);
+            let end = start.checked_add(length_and_high)?;
+            if position != extents.blocks() || length_and_high >> 16 != 0 || u64::from(end) > blocks
+            {
+                return None;
+            }
+            extents.runs[number] = (start, length_and_high);
+        }
+        Some(extents)
     }
 
-    let mut all: Option<Range<u64>> = None;
-    for at in (1..=extents).map(|number| JOURNAL_TREE + 12 * number) {
-        let length_and_high = u64::from(word(at + 4)?);
-        let start = (length_and_high >> 16) << 32 | u64::from(word(at + 8)?);
-        let end = start + (length_and_high & 0xffff);
-        all = Some(all.map_or(start..end, |all| all.start.min(start)..all.end.max(end)));
+    pub(crate) fn blocks(&self) -> u32 {
+        self.runs.iter().map(|(_, length)| length).sum()
     }
-    all
+
+    pub(crate) fn position_of(&self, block: u32) -> Option<u32> {
+        let mut before = 0;
+        for (start, length) in self.runs {
+            if (start..start + length).contains(&block) {
+                return Some(before + block - start);
+            }
+            before += length;
+        }
+        None
+    }
+
+    /// Returns the blocks from `position` on.
+    pub(crate) fn ranges_from(&self, mut position: u32) -> Vec<Range<u32>> {
+        let mut rest = |(start, length): (u32, u32)| {
+            let skipped = position.min(length);
+            position -= skipped;
+            start + skipped..start + length
+        };
+        self.runs.map(&mut rest).into_iter().filter(|range| !range.is_empty()).collect()
+    }
 }
 
 /// An ext4 file system's superblock.
@@ -98,8 +86,8 @@ pub struct Superblock {
     pub has_errors: bool,
     /// Whether it was not unmounted. The discards of the space that it had freed last are then lost.
     pub is_unclean: bool,
-    /// The offsets between which the journal lies, if the superblock tells.
-    journal: Option<(u64, u64)>,
+    /// Where the journal is, if it has the volume's blocks and the format that [`jbd2`] reads.
+    pub(crate) journal: Option<Extents>,
 }
 
 impl Superblock {
@@ -112,9 +100,12 @@ impl Superblock {
         let blocks = u64::from(high) << 32 | u64::from(word(0x04)?);
         let block_bytes = 1_024_u64.checked_shl(word(0x18)?)?;
         let bytes = blocks.checked_mul(block_bytes)?;
-        let journal = journal_blocks(word)
-            .filter(|it| it.end <= blocks)
-            .map(|it| (it.start * block_bytes, it.end * block_bytes));
+
+        // With checksums in the file system, the kernel always writes the journal's third kind of tags.
+        let is_known =
+            block_bytes == BLOCK_BYTES as u64 && word(0x64)? & FEATURE_METADATA_CHECKSUMS != 0;
+        let journal = Extents::read(word, blocks).filter(|_| is_known);
+
         let has_errors = (magic_and_state >> 16) & STATE_HAS_ERRORS != 0;
         let is_valid = magic_and_state & 0xffff == MAGIC && bytes <= MAX_VOLUME_BYTES;
         let is_unclean = word(0x60)? & FEATURE_RECOVER != 0;
@@ -126,62 +117,34 @@ impl Superblock {
 mod tests {
     use super::*;
 
-    /// Returns the superblock of 384 MiB, with these words as the journal's extent tree.
-    fn superblock(tree: &[u32]) -> Option<Superblock> {
+    /// Returns the journal of a file system of 384 MiB, with these words as its extent tree.
+    fn journal(block_shift: u32, tree: &[u32]) -> Option<Extents> {
         let mut block = [0; 4_096];
+        let fields = [(0x04, 98_304), (0x18, block_shift), (0x38, MAGIC), (0x64, 0x46b)];
         let tree = tree.iter().enumerate().map(|(at, word)| (JOURNAL_TREE + 4 * at, *word));
-        for (at, word) in [(0x04, 98_304), (0x18, 2), (0x38, MAGIC)].into_iter().chain(tree) {
+        for (at, word) in fields.into_iter().chain(tree) {
             block[OFFSET + at..][..4].copy_from_slice(&word.to_le_bytes());
         }
-        Superblock::read(&block)
-    }
-
-    const START: u64 = 0x1_0000 * 4_096;
-    const DATA: [u8; 4_096] = [7; 4_096];
-
-    fn journal() -> Journal {
-        let superblock = superblock(&[0x1_f30a, 4, 0, 0, 0x4000, 0x1_0000]);
-        Journal { superblock, ..Journal::default() }
-    }
-
-    fn own(kind: u32, number: u32) -> [u8; 4_096] {
-        let mut block = [0; 4_096];
-        let header = [JOURNAL_MAGIC, kind.to_be_bytes(), number.to_be_bytes()];
-        block[..12].copy_from_slice(header.as_flattened());
-        block
+        Superblock::read(&block).expect("it is a superblock").journal
     }
 
     #[test]
-    fn a_transaction_waits_once_and_data_in_its_place_never() {
-        let mut journal = journal();
-        for number in 1..3 {
-            assert!(!journal.may_commit(START + 4_096, &own(DESCRIPTOR_BLOCK, number)));
-            assert!(!journal.may_commit(START + 8_192, &DATA));
-            assert!(journal.may_commit(0, &DATA));
-            assert!(journal.may_commit(1_024, &DATA[..1_024]));
-            assert!(journal.may_commit(START, &own(4, 0)), "the journal's superblock");
-            assert!(journal.may_commit(START + 12_288, &own(COMMIT_BLOCK, number)));
-            assert!(!journal.may_commit(START - 4_096, &DATA));
-            assert!(!journal.may_commit(START + 0x4000 * 4_096, &DATA));
-        }
+    fn positions_follow_the_extents() {
+        let split = journal(2, &[0x2_f30a, 4, 0, 0, 10, 500, 10, 5, 100]).unwrap();
+        assert_eq!(split.blocks(), 15);
+        let positions = [500, 509, 510, 100, 104, 105].map(|block| split.position_of(block));
+        assert_eq!(positions, [Some(0), Some(9), None, Some(10), Some(14), None]);
+        assert_eq!(split.ranges_from(1), [501..510, 100..105]);
+        assert_eq!(split.ranges_from(12).pop(), Some(102..105));
     }
 
     #[test]
-    fn the_blocks_that_follow_their_commit_block_wait_too() {
-        let mut journal = journal();
-        assert!(journal.may_commit(START + 12_288, &own(COMMIT_BLOCK, 1)));
-        assert!(journal.may_commit(START + 4_096, &own(DESCRIPTOR_BLOCK, 1)));
-        assert!(journal.may_commit(4_096, &own(DESCRIPTOR_BLOCK, 2)), "a file's contents");
-        assert!(journal.may_commit(START + 8_192, &DATA));
-    }
-
-    #[test]
-    fn a_write_waits_wherever_the_journal_may_be() {
-        let split = superblock(&[0x2_f30a, 4, 0, 0, 10, 500, 10, 10, 100]);
-        assert_eq!(split.unwrap().journal, Some((100 * 4_096, 510 * 4_096)));
-        let deep = superblock(&[0x1_f30a, 0x1_0004, 0, 0, 500, 0]);
-        for superblock in [None, superblock(&[]), deep] {
-            assert!(Journal { superblock, ..Journal::default() }.may_commit(4_096, &DATA));
-        }
+    fn other_layouts_have_no_known_journal() {
+        assert!(journal(2, &[0x1_f30a, 4, 0, 0, 10, 500]).is_some());
+        assert_eq!(journal(0, &[0x1_f30a, 4, 0, 0, 10, 500]), None, "blocks of 1 KiB");
+        assert_eq!(journal(2, &[0x1_f30a, 0x1_0004, 0, 0, 500, 0]), None, "two levels");
+        assert_eq!(journal(2, &[0x2_f30a, 4, 0, 0, 10, 500, 11, 5, 100]), None, "a hole");
+        assert_eq!(journal(2, &[0x1_f30a, 4, 0, 0, 10, 98_300]), None, "beyond the end");
+        assert_eq!(journal(2, &[]), None);
     }
 }

@@ -44,18 +44,7 @@ pub struct Patch(Bytes);
 impl Patch {
     /// Encodes blocks that are given by number, checksum and data.
     pub(crate) fn new<'a>(blocks: impl Iterator<Item = (u32, u64, &'a [u8])> + Clone) -> Patch {
-        let count = blocks.clone().count();
-        let stored = blocks.clone().filter(|(_, sum, _)| *sum != 0);
-        let size = COUNT_BYTES + count * ENTRY_BYTES + stored.clone().count() * BLOCK_BYTES;
-        let mut bytes = Vec::with_capacity(size);
-        bytes.extend_from_slice(&(count as u32).to_le_bytes());
-        for (block, sum, _) in blocks {
-            bytes.extend_from_slice(&block.to_le_bytes());
-            bytes.extend_from_slice(&sum.to_le_bytes());
-        }
-        stored.for_each(|(_, _, data)| bytes.extend_from_slice(data));
-        assert_eq!(bytes.len(), size, "a patch has whole blocks");
-        Patch(bytes.into())
+        Patch(encode(blocks, &[]))
     }
 
     /// Returns the patch that `bytes` encode, unless they are malformed.
@@ -93,6 +82,34 @@ impl Patch {
             |(block, sum, data): &(u32, u64, Bytes)| *sum != 0 && checksum(*block, data) != *sum;
         self.blocks().filter(is_damaged).map(|(block, ..)| block)
     }
+}
+
+/// Encodes a patch of blocks that are given by number, checksum and data, and appends `trailer`.
+pub(crate) fn encode<'a>(
+    blocks: impl Iterator<Item = (u32, u64, &'a [u8])> + Clone,
+    trailer: &[u8],
+) -> Bytes {
+    let count = blocks.clone().count();
+    let stored = blocks.clone().filter(|(_, sum, _)| *sum != 0);
+    let size = COUNT_BYTES + count * ENTRY_BYTES + stored.clone().count() * BLOCK_BYTES;
+
+    let mut bytes = Vec::with_capacity(size + trailer.len());
+    bytes.extend_from_slice(&(count as u32).to_le_bytes());
+    for (block, sum, _) in blocks {
+        bytes.extend_from_slice(&block.to_le_bytes());
+        bytes.extend_from_slice(&sum.to_le_bytes());
+    }
+    stored.for_each(|(_, _, data)| bytes.extend_from_slice(data));
+    assert_eq!(bytes.len(), size, "a patch has whole blocks");
+
+    bytes.extend_from_slice(trailer);
+    bytes.into()
+}
+
+/// Returns the size of the patch with which `bytes` begin, if they have all of it.
+pub(crate) fn size(bytes: &[u8]) -> Option<usize> {
+    let head = bytes.get(..head_bytes(bytes)?)?;
+    Some(head.len() + data_bytes(head)).filter(|size| *size <= bytes.len())
 }
 
 /// Returns the size of the count and the entries of the patch that begins with `start`.

@@ -5,16 +5,18 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry as Slot;
 use alloc::vec;
+use alloc::vec::Vec;
 
 use quorate_machine::{Cx, Machine};
 use quorate_replication::local::ReplicaMachine;
 use quorate_replication::{Config, History, InSync, Record, ReplicaState};
 
 use crate::batch::{Batch, DirtyLeaf};
+use crate::body::{Body, Move};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, Error, File};
 use crate::log::{self, Entry, Log};
-use crate::patch::{BLOCK_BYTES, Patch, checksum};
+use crate::patch::{BLOCK_BYTES, checksum};
 use crate::replica::Replica;
 use crate::store::Store;
 use crate::tree::{Leaf, Totals, leaf_of};
@@ -161,9 +163,13 @@ fn redo(disk: &mut dyn Disk, entries: &[Entry]) -> Result<Batch, Error> {
     let mut batch = Batch::default();
     for entry in entries {
         let Record::Change(change) = &entry.record else { continue };
-        let Some(patch) = Patch::decode(change.body.clone()) else { continue };
+        let Some(body) = Body::decode(change.body.clone()) else { continue };
 
-        for (block, sum, data) in patch.blocks() {
+        // If an earlier entry with a source is missing, the root will show that.
+        let moved = |it: &Move| Some((it.to, it.sum, batch.block(it.from)?.clone()));
+        let moved: Vec<_> = body.moves().iter().filter_map(moved).collect();
+
+        for (block, sum, data) in moved.into_iter().chain(body.patch.blocks()) {
             let number = leaf_of(block);
             if let Slot::Vacant(slot) = batch.leaves.entry(number) {
                 slot.insert(DirtyLeaf { sums: Leaf::read(disk, number)?, blocks: BTreeMap::new() });

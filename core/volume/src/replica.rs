@@ -6,6 +6,7 @@ mod promises;
 mod repair;
 mod replace;
 mod room;
+mod writes;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -15,13 +16,13 @@ use quorate_machine::{Cx, Effect, Input, Machine, NodeId, Time, earliest};
 use quorate_replication::local::{ReplicaCommand, ReplicaEvent, ReplicaMachine, ReplicaProgress};
 use quorate_replication::{Event, History, MAX_PEERS, Position, Record, ReplicaState};
 
+use crate::body::Body;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, Error};
 use crate::job::{Done, Job, Point, Report, Snapshot, Work};
 use crate::log::{Entry, Log, LogSync};
 use crate::message::{Message, Request, Response};
 use crate::overlay::Overlay;
-use crate::patch::Patch;
 use crate::tree::Totals;
 use device::Device;
 pub use device::{Flush, Outcome, Session};
@@ -227,6 +228,17 @@ impl Replica {
         self.settle(io)
     }
 
+    /// Returns whether [`on_message`](Self::on_message) would not touch the disk for this message, so that any
+    /// thread may call it. That is so for the acknowledgements which a primary gets.
+    #[must_use]
+    pub fn is_light(&self, message: &Message) -> bool {
+        let Message::Replication(quorate_replication::Message::Stands { token, .. }) = message
+        else {
+            return false;
+        };
+        self.machine.replication().writes_under() == Some(*token) && self.replacing.is_idle()
+    }
+
     /// Handles a message from a replica in another zone, which takes no part in the replication. The end
     /// of its connection is reported to [`on_link`](Self::on_link).
     pub fn on_zone_message(
@@ -318,15 +330,17 @@ impl Replica {
         Ok(())
     }
 
-    fn persist(&mut self, io: &mut Io<'_>, record: Record) -> Result<(), Error> {
+    fn persist(&mut self, io: &mut Io<'_>, mut record: Record) -> Result<(), Error> {
         let adopts_image = self.adopt(&record);
 
-        if let Record::Change(change) = &record
+        if let Record::Change(change) = &mut record
             && !change.body.is_empty()
         {
             assert!(!self.replacing.is_partial, "a partial image takes no change");
-            if let Some(patch) = Patch::decode(change.body.clone()) {
-                self.overlay.apply(io.disk, &patch)?;
+            if let Some(body) = Body::decode(change.body.clone())
+                && let Some(logged) = self.overlay.apply(io.disk, &body)?
+            {
+                change.body = logged;
             }
 
             // The loss is made durable, so that the replica does not count after it is reopened.
@@ -342,14 +356,20 @@ impl Replica {
 
     fn release(&mut self, io: &mut Io<'_>, held: Held) {
         match held {
-            Held::Send(to, message) => io.send(to, Message::Replication(message)),
+            Held::Send(to, message) => {
+                if let Some(message) = self.fit_for(to, message) {
+                    io.send(to, Message::Replication(message));
+                }
+            }
             Held::Event(event) => self.progress.apply(event),
             Held::Loaded => io.outputs.push(Output::Loaded(Ok(()))),
         }
     }
 
     fn is_full(&self) -> bool {
-        self.log.bytes().max(self.overlay.active.weight) >= CHECKPOINT_BYTES::get()
+        // Within a transaction, a checkpoint would write its blocks to the journal and again to their places.
+        let factor = if self.overlay.is_in_transaction { 3 } else { 1 };
+        self.log.bytes().max(self.overlay.active.weight) >= factor * CHECKPOINT_BYTES::get()
     }
 
     /// Starts whatever has become possible. It ends every call.

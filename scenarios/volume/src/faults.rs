@@ -2,6 +2,7 @@
 
 use quorate_volume::{BLOCK_BYTES, Disk, Error, File};
 
+use crate::jbd2;
 use crate::system::{Host, Volumes};
 
 impl Volumes {
@@ -48,6 +49,7 @@ impl Volumes {
             let block = offset / BLOCK_BYTES as u64;
             let mut found = [0; BLOCK_BYTES];
             file != File::Image
+                || self.has_journal && jbd2::is_in_ring(block as u32)
                 || disk.read(file, block * BLOCK_BYTES as u64, &mut found).is_ok()
                     && found[..] == flushed.block(block as u32)
         });

@@ -3,6 +3,7 @@
 use quorate_volume::{Error, Install, Point, Source};
 
 use crate::disk::SimDisk;
+use crate::jbd2;
 use crate::model::Model;
 use crate::state::Open;
 use crate::system::{Host, Volumes};
@@ -12,7 +13,12 @@ const HISTORY_VIEW: u64 = 2;
 pub(crate) const RESTORE_VIEW: u64 = 3;
 
 /// Returns whether a view has exactly a state that the volume once had.
-fn is_past_state(open: &Open, disk: &mut SimDisk, view: u64, model: &Model) -> Result<bool, Error> {
+fn is_past_state(
+    open: &Open,
+    disk: &mut SimDisk,
+    view: u64,
+    (model, has_journal): (&Model, bool),
+) -> Result<bool, Error> {
     let Some(state) = model.find(open.store.root(view)?, 0) else { return Ok(false) };
     let mut found = Vec::new();
     for leaf in open.store.changed_leaves(view, None)? {
@@ -21,6 +27,7 @@ fn is_past_state(open: &Open, disk: &mut SimDisk, view: u64, model: &Model) -> R
         let patch = open.store.read_view(disk, view, &blocks)?;
         found.extend(patch.blocks().map(|(block, _, data)| (block, data.to_vec())));
     }
+    found.retain(|(block, _)| !(has_journal && jbd2::is_own(*block)));
     let contents = &model.states[state].contents;
     Ok(contents.blocks().map(|block| (block, contents.block(block))).eq(found))
 }
@@ -44,7 +51,7 @@ impl Volumes {
     fn verify_and_close(&mut self, view: u64, cx: &mut Host<'_>) {
         let node = &mut self.nodes[cx.node()];
         let Some(open) = &mut node.open else { return };
-        let verdict = is_past_state(open, &mut node.disk, view, &self.model);
+        let verdict = is_past_state(open, &mut node.disk, view, (&self.model, self.has_journal));
         open.store.close_view(view);
         match verdict {
             Ok(true) => cx.mark("view verified"),

@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 
 use quorate_machine::{Cx, WallTime};
-use quorate_replication::Message::Stands;
+use quorate_replication::Message::{Append, Stands};
 use quorate_sim::{View, ms};
 use quorate_volume::{
-    BLOCK_BYTES, Disk, Error, File, Install, Io, Message, Opened, Options, Outcome, Output, Source,
-    retention::Retention,
+    BLOCK_BYTES, Disk, Error, File, Install, Io, Message, Opened, Options, Outcome, Output, Patch,
+    Source, retention::Retention,
 };
 
 use crate::disk::SimDisk;
@@ -61,6 +61,12 @@ impl Volumes {
         let Node { open: Some(open), answered, .. } = &mut self.nodes[cx.node()] else { return };
         if let Output::Send(_, Message::Replication(Stands { token, .. })) = &output {
             *answered = (*token).max(*answered);
+        }
+        if let Output::Send(to, Message::Replication(Append { changes, .. })) = &output
+            && self.old_node.is_some_and(|old| cx.view().id(old) == *to)
+            && changes.iter().any(|change| Patch::decode(change.body.clone()).is_none())
+        {
+            return cx.fail("a node of 0.3.0 must only be sent changes that it can read");
         }
         match output {
             Output::Send(to, message) => drop(cx.command(Command::Send(to, message))),
@@ -277,7 +283,7 @@ impl Node {
     pub(crate) fn check_image(
         &self,
         number: usize,
-        expected: &Contents,
+        (expected, is_ignored): (&Contents, &dyn Fn(u32) -> bool),
         had_one_copy: &dyn Fn(u32) -> bool,
         view: &View<'_, Volumes>,
     ) -> Result<(), String> {
@@ -290,7 +296,7 @@ impl Node {
         let stored = disk.sectors(File::Image).into_iter();
         let stored = stored.map(|offset| (offset / BLOCK_BYTES as u64) as u32);
         let mut found = [0; BLOCK_BYTES];
-        for block in stored.chain(expected.blocks()) {
+        for block in stored.chain(expected.blocks()).filter(|block| !is_ignored(*block)) {
             let offset = u64::from(block) * BLOCK_BYTES as u64;
             disk.read(File::Image, offset, &mut found).map_err(|error| error.to_string())?;
             if found[..] != expected.block(block) && !(reports_damage && had_one_copy(block)) {

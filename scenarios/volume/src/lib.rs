@@ -5,6 +5,7 @@
 //! - So does every member of the in-sync set after a restart, unless it reports itself as lost.
 //! - A read returns what was last written, although blocks are damaged.
 //! - A view or a restore point has exactly a state that the volume once had.
+//! - A transaction of the file system's journal takes effect whole, and is durable when it is answered.
 //! - No crash, power failure or full disk is taken for damage.
 //! - A member of the in-sync set never gives its contents up for space.
 //!
@@ -17,6 +18,8 @@ mod disks;
 mod faults;
 mod history;
 mod host;
+mod jbd2;
+mod kernel;
 mod model;
 mod plans;
 mod program;

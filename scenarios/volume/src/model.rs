@@ -88,6 +88,20 @@ impl Model {
         self.states.len() - 1
     }
 
+    /// Returns the state after filling whole blocks with their stamps at once. It is known by `root`.
+    pub(crate) fn transact(
+        &mut self,
+        parent: StateId,
+        blocks: &BTreeMap<u32, u32>,
+        root: u64,
+    ) -> StateId {
+        let mut contents = self.states[parent].contents.clone();
+        contents.0.extend(blocks.iter().map(|(block, stamp)| (*block, [*stamp; SECTORS as usize])));
+        contents.0.retain(|_, stamps| *stamps != [0; SECTORS as usize]);
+        self.states.push(State { parent, contents, root });
+        self.states.len() - 1
+    }
+
     /// Allows the contents of `earlier` to follow `parent`.
     pub(crate) fn restore(&mut self, parent: StateId, earlier: StateId) {
         self.states.push(State { parent, ..self.states[earlier].clone() });

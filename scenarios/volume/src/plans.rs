@@ -7,20 +7,21 @@ use crate::disks::{Disks, volume_disks};
 use crate::system::{Act, Volumes};
 
 /// The scenarios of volumes.
-pub static SCENARIOS: [Named; 5] = {
-    let [all, power_cuts, catch_up, damage] = OF_ONE;
-    [all, power_cuts, catch_up, damage, OF_SEVERAL[0]]
+pub static SCENARIOS: [Named; 6] = {
+    let [all, power_cuts, catch_up, damage, journal] = OF_ONE;
+    [all, power_cuts, catch_up, damage, journal, OF_SEVERAL[0]]
 };
 
 const OF_SEVERAL: [Named; 1] = scenarios! { "volume", Disks;
     volume_disks "several volumes share disks of limited size, with each other and with strangers' files" ["history gave way"];
 };
 
-const OF_ONE: [Named; 4] = scenarios! { "volume", Volumes;
+const OF_ONE: [Named; 5] = scenarios! { "volume", Volumes;
     volumes "a volume under all faults of the network, the nodes and their disks at once" ["failed over", "caught up", "view verified"];
     volume_power_cuts "nodes lose power or are killed at any write, also all at once and again during recovery" ["failed over", "stopped in the middle of an operation", "disk full"];
     volume_catch_up "replicas fall behind, and stop while they catch up or are restored" ["caught up", "restored", "closed"];
     volume_damage "one node's disk flips bits and loses files" ["damage repaired", "read waits for a repair", "checksums rebuilt", "replica lost"];
+    volume_journal "each of the above beneath a file system's journal, sometimes beside a node of 0.3.0" ["failed over", "commit block overtook", "view verified"];
 };
 
 const ACTIVE_MS: u64 = 12_000;
@@ -117,4 +118,12 @@ fn volume_damage(seed: u64) -> (Volumes, Plan<Act>) {
         }
     }
     (Volumes { bad_disk: Some(bad), ..draw(rng) }, scatter(plan, rng, 5, stop))
+}
+
+fn volume_journal(seed: u64) -> (Volumes, Plan<Act>) {
+    let rng = &mut Rng::stream(seed, "volume journal", 0);
+    let base = rng.any(&[volumes, volume_power_cuts, volume_catch_up, volume_damage]);
+    let (system, plan) = base(rng.next_u64());
+    let old_node = rng.one_in(5).then(|| rng.below(3) as usize);
+    (Volumes { has_journal: true, old_node, ..system }, plan)
 }

@@ -7,7 +7,7 @@ use quorate_sim::Rng;
 use quorate_volume::{LEAF_BLOCKS, Outcome, Session};
 
 use crate::model::{SECTOR_BYTES, StateId, filled, sectors_of};
-use crate::state::{Program, Request};
+use crate::state::{Kernel, Program, Request};
 use crate::system::{Host, Volumes};
 
 /// The blocks around which the program works: across the bounds of a leaf and of a group, and near the
@@ -17,8 +17,20 @@ const AREAS: [u32; 4] = [0, LEAF_BLOCKS - 2, LEAF_BLOCKS * LEAF_BLOCKS - 2, 4_00
 const MOUNT_BLOCK: u32 = 9;
 const MAX_QUEUED: usize = 16;
 
+pub(crate) fn draw_block(rng: &mut Rng) -> u32 {
+    rng.any(&AREAS) + rng.below(4) as u32
+}
+
+fn draw_with_journal(rng: &mut Rng) -> Request {
+    match rng.below(3) {
+        0 => Request::Transaction,
+        1 => Request::WriteBack,
+        _ => draw(rng),
+    }
+}
+
 fn draw(rng: &mut Rng) -> Request {
-    let first = sectors_of(rng.any(&AREAS) + rng.below(4) as u32).start;
+    let first = sectors_of(draw_block(rng)).start;
     let blocks = first..first + 8 * (1 + rng.below(2));
     let start = first + rng.below(8);
     let sectors = if rng.one_in(4) { start..start + 1 + rng.below(12) } else { blocks.clone() };
@@ -32,13 +44,14 @@ fn draw(rng: &mut Rng) -> Request {
 }
 
 impl Volumes {
-    fn program(&mut self, cx: &Host<'_>) -> Option<&mut Program> {
+    pub(crate) fn program(&mut self, cx: &Host<'_>) -> Option<&mut Program> {
         self.nodes[cx.node()].open.as_mut()?.program.as_mut()
     }
 
     pub(crate) fn plan_requests(&mut self, cx: &mut Host<'_>) {
         if let Some(program) = self.program(cx).filter(|program| program.queue.len() < MAX_QUEUED) {
             let count = 1 + cx.rng().below(4);
+            let draw = if program.kernel.is_some() { draw_with_journal } else { draw };
             program.queue.extend((0..count).map(|_| draw(cx.rng())));
         }
     }
@@ -82,9 +95,12 @@ impl Volumes {
         let everything =
             self.model.states[state].contents.blocks().map(sectors_of).map(Request::Read);
         let mount = [Request::Write(sectors_of(MOUNT_BLOCK)), Request::Flush];
-        let queue = mount.into_iter().chain(everything).collect();
+        let (kernel, superblocks) = self.has_journal.then(|| Kernel::mount(cx.rng())).unzip();
+        let queue =
+            mount.into_iter().chain(everything).chain(superblocks.into_iter().flatten()).collect();
         let flushes = VecDeque::new();
-        open.program = Some(Program { token, session, state, queue, flushes, is_flushed: false });
+        open.program =
+            Some(Program { token, session, state, queue, flushes, is_flushed: false, kernel });
     }
 
     fn on_flushed(&mut self, token: u64, state: StateId, cx: &mut Host<'_>) {
@@ -100,8 +116,15 @@ impl Volumes {
 
     /// Makes a request, and returns what remains of it.
     fn request(&mut self, request: Request, cx: &mut Host<'_>) -> Option<Request> {
-        let Program { session, state, .. } = *self.program(cx)?;
+        let Program { session, state, ref kernel, .. } = *self.program(cx)?;
+        if kernel.as_ref().is_some_and(|kernel| !kernel.allows(&request)) {
+            return None;
+        }
+
         let outcome = match request.clone() {
+            Request::Transaction => return self.begin_transaction(cx),
+            Request::WriteBack => return self.write_back(cx).and(None),
+            Request::Step(step) => self.take_step(&step, cx)?,
             Request::Read(sectors) => self.read(session, state, sectors, cx)?,
             Request::Write(sectors) => {
                 self.stamps += 1;
@@ -132,7 +155,7 @@ impl Volumes {
         (outcome == Outcome::Wait).then_some(request)
     }
 
-    fn advance(&mut self, state: StateId, cx: &Host<'_>) {
+    pub(crate) fn advance(&mut self, state: StateId, cx: &Host<'_>) {
         if let Some(program) = self.program(cx) {
             program.state = state;
             program.is_flushed = false;

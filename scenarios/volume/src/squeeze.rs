@@ -1,6 +1,7 @@
 //! A disk on which something else leaves little space for a while.
 
 use quorate_volume::Error;
+use quorate_volume::promise::inviting_notes;
 use quorate_volume::retention::Pressure;
 
 use crate::state::Squeeze;
@@ -35,6 +36,8 @@ impl Volumes {
         }
 
         let own = if node.squeeze.is_none_or(|it| it.holds_volume) { ROOM_BYTES } else { 0 };
+        let is_new = self.has_journal && self.old_node != Some(cx.node());
+        let own = if is_new { inviting_notes(own) } else { own };
         let shared = self.call(cx, |open, io| {
             let limit = open.replica.share_room(io, own, USED_BYTES)?;
             let replica = &open.replica;

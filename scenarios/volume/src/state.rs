@@ -1,6 +1,6 @@
 //! The state of a simulated node, of its program, and of the registry.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use quorate_machine::Time;
@@ -61,6 +61,48 @@ pub(crate) enum Request {
     Write(Range<u64>),
     Discard(Range<u64>),
     Flush,
+    /// The kernel commits a transaction.
+    Transaction,
+    /// It writes a block of one to its place.
+    WriteBack,
+    Step(Step),
+}
+
+/// One of the kernel's writes.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) block: u32,
+    pub(crate) data: Vec<u8>,
+    pub(crate) effect: Effect,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Effect {
+    None,
+    /// It is a commit block, but other blocks of its transaction follow.
+    EarlyCommit,
+    /// It completes the transaction with this number, which has these blocks and stamps.
+    Commit(u32, BTreeMap<u32, u32>),
+    /// The journal now begins with this transaction.
+    Tail(u32),
+    /// It fills a block that the journal has with this stamp.
+    InPlace(u32),
+}
+
+/// The journal of a mounted file system.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Kernel {
+    /// The position and the number of the next transaction.
+    pub(crate) head: u32,
+    pub(crate) number: u32,
+    /// The position, the number and the length of each transaction that it has.
+    pub(crate) transactions: VecDeque<(u32, u32, u32)>,
+    /// The last transaction and the stamp of each of their blocks.
+    pub(crate) live: BTreeMap<u32, (u32, u32)>,
+    /// The stamps that were written over those.
+    pub(crate) held: BTreeMap<u32, u32>,
+    pub(crate) early_commit: Option<Flush>,
+    pub(crate) has_committed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -73,6 +115,7 @@ pub(crate) struct Program {
     /// The flushes in progress, each with the state that it makes durable. Other requests go on.
     pub(crate) flushes: VecDeque<(Flush, StateId)>,
     pub(crate) is_flushed: bool,
+    pub(crate) kernel: Option<Kernel>,
 }
 
 impl Program {

@@ -4,9 +4,10 @@ use quorate_replication::Config;
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View};
 use serde::{Deserialize, Serialize};
 
+use crate::jbd2;
 use crate::model::{Model, StateId};
 use crate::relay::{Event, Relay};
-use crate::state::{Node, Registry};
+use crate::state::{Kernel, Node, Registry};
 
 pub(crate) type Host<'a> = HostCx<'a, Volumes>;
 
@@ -47,6 +48,10 @@ pub(crate) struct Volumes {
     pub(crate) keep_ms: u64,
     /// The one node whose disk damages data. A write may be on only two.
     pub(crate) bad_disk: Option<usize>,
+    /// Whether the program writes through a journal.
+    pub(crate) has_journal: bool,
+    /// The node that passes for one of 0.3.0, if it does.
+    pub(crate) old_node: Option<usize>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) registry: Registry,
     pub(crate) model: Model,
@@ -63,6 +68,8 @@ impl Volumes {
             job_us: 50_000,
             keep_ms: 0,
             bad_disk: None,
+            has_journal: false,
+            old_node: None,
             nodes: vec![Node::default(); nodes],
             registry: Registry::default(),
             model: Model::default(),
@@ -142,8 +149,15 @@ impl System for Volumes {
         let had_one_copy = |block| {
             self.bad_disk.is_some() && self.model.was_overwritten_in_vain(program.state, block)
         };
+        // A commit leaves the stored journal empty.
+        let is_ignored = |block| {
+            let is_empty = |kernel: &Kernel| kernel.has_committed && jbd2::is_in_ring(block);
+            program.kernel.as_ref().is_some_and(|kernel| jbd2::is_own(block) && !is_empty(kernel))
+        };
         let mut nodes = self.nodes.iter().enumerate();
-        nodes.try_for_each(|(number, node)| node.check_image(number, contents, &had_one_copy, view))
+        nodes.try_for_each(|(number, node)| {
+            node.check_image(number, (contents, &is_ignored), &had_one_copy, view)
+        })
     }
 
     fn describe(&self, node: usize, _: &View<'_, Self>) -> Vec<(&'static str, String)> {

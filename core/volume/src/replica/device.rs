@@ -1,22 +1,21 @@
 //! The block device that the primary serves: reads, writes, discards and flushes.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use bytes::Bytes;
+use quorate_machine::Time;
 use quorate_replication::local::LeadOutcome;
-use quorate_replication::{Command, Position};
 
+use super::writes::{Awaited, Piece};
 use super::{Closing, Io, Replica};
 use crate::disk::{Error, File};
-use crate::patch::{BLOCK_BYTES, ENTRY_BYTES, MAX_VOLUME_BYTES, Patch, ZEROS, checksum, offset_of};
-use crate::tree::{LEAF_BLOCKS, LEAF_SPAN, children, leaf_of};
+use crate::journal::Journal;
+use crate::patch::{BLOCK_BYTES, MAX_VOLUME_BYTES, ZEROS, checksum, offset_of};
+use crate::throttle::Sample;
+use crate::tree::{LEAF_SPAN, leaf_of};
 
-/// Size from which the writes since the last flush are sent ahead as a change, in bytes.
-const PIECE_BYTES: usize = 256 << 10;
-quorate_machine::limit!(PIECE_BYTES: usize, 1..=16_384);
 /// Writes wait while this many bytes of changes are not durable on the in-sync set. It bounds the wait
 /// of a flush, and keeps the members within the changes that the primary retains.
 const MAX_UNREPLICATED_BYTES: usize = 4 << 20;
@@ -38,6 +37,9 @@ pub struct Session {
 pub enum Outcome {
     /// It has succeeded.
     Done,
+    /// The write has been taken, and may complete a transaction. Its result is that of this flush, and later
+    /// requests need not wait for it.
+    Committing(Flush),
     /// It must be repeated after the replica's next input.
     Wait,
     /// The session has ended. All later requests fail too.
@@ -51,13 +53,15 @@ pub(super) struct Device {
     /// Invariant: its `serial` is `sessions`, so an earlier session never becomes valid again.
     session: Option<Session>,
     sessions: u64,
-    /// The checksum and the data of each block that was written since the last change.
     /// Invariant: it is empty without a session.
-    piece: BTreeMap<u32, (u64, Bytes)>,
-    /// It also counts blocks that were overwritten. Invariant: at least `ENTRY_BYTES` for each block.
-    piece_bytes: usize,
+    pub(super) piece: Piece,
+    pub(super) journal: Journal,
+    /// The number of the journal's transactions in this session.
+    commits: u64,
+    /// What makes the last of them durable.
+    last_commit: Durable,
     /// The number and the size of each change that may not be durable on the in-sync set.
-    unreplicated: VecDeque<(u64, usize)>,
+    pub(super) unreplicated: VecDeque<(u64, usize)>,
     /// The number of log entries that flushes wait for. Invariant: the log has that many.
     pub(super) flushed: u64,
 }
@@ -70,20 +74,59 @@ impl Device {
             "only the latest session is attached"
         );
         invariant!(
-            self.session.is_some() || self.piece.is_empty(),
+            self.session.is_some() || self.piece.blocks.is_empty(),
             "writes end with their session"
         );
-        invariant!(self.piece_bytes >= self.piece.len() * ENTRY_BYTES, "every write is counted");
+        self.piece.check_invariants();
         invariant!(self.flushed <= appended, "a flush waits for entries that exist");
     }
+
+    /// Records a transaction, which ends with the change `txid` and this many log entries.
+    pub(super) fn on_committed(&mut self, txid: u64, entries: u64) {
+        self.commits += 1;
+        self.last_commit = Durable { txid, entries };
+    }
+}
+
+/// A change that the in-sync set must have, and a number of entries that the log must have synced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Durable {
+    txid: u64,
+    entries: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Goal {
+    Changes(Durable),
+    /// The transaction after this many. Its commit block has overtaken some of the others.
+    Transaction(u64),
 }
 
 /// The writes that a flush waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Flush {
     session: Session,
-    txid: u64,
-    entries: u64,
+    goal: Goal,
+    began: Time,
+    /// When the first of its writes came, and the size of their changes.
+    covered: Option<(Time, u64)>,
+}
+
+impl Flush {
+    /// Returns the size of the changes since the previous flush, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.covered.map_or(0, |(_, bytes)| bytes)
+    }
+
+    /// Adds the flush, which has ended `now`, to a sample.
+    pub fn measure(&self, now: Time, sample: &mut Sample) {
+        let Some((since, bytes @ 1..)) = self.covered else { return };
+        let waited_us = now.since_us(self.began);
+        sample.bytes += bytes;
+        sample.span_us += now.since_us(since);
+        sample.flush_us = Some(sample.flush_us.map_or(waited_us, |it| it.min(waited_us)));
+    }
 }
 
 impl Replica {
@@ -130,17 +173,26 @@ impl Replica {
         };
 
         let skipped = (offset % BLOCK) as usize;
-        if skipped == 0 && buffer.len().is_multiple_of(BLOCK_BYTES) {
-            return self.read_blocks(io, blocks, buffer);
-        }
+        let mut padded = Vec::new();
+        let whole = if skipped == 0 && buffer.len().is_multiple_of(BLOCK_BYTES) {
+            &mut *buffer
+        } else {
+            padded.resize(blocks.len() * BLOCK_BYTES, 0);
+            &mut padded
+        };
 
-        let mut whole = vec![0; blocks.len() * BLOCK_BYTES];
-        let outcome = self.read_blocks(io, blocks, &mut whole)?;
-        buffer.copy_from_slice(&whole[skipped..skipped + buffer.len()]);
+        let outcome = self.read_blocks(io, blocks.clone(), whole)?;
+        if outcome == Outcome::Done && blocks.contains(&0) {
+            self.device.journal.on_first_block(whole);
+        }
+        if !padded.is_empty() {
+            buffer.copy_from_slice(&padded[skipped..skipped + buffer.len()]);
+        }
         Ok(outcome)
     }
 
-    /// Writes a range. It is durable after the next flush.
+    /// Writes a range. It is durable after the next flush. A write that makes a file system's data durable
+    /// begins one itself.
     pub fn write(
         &mut self,
         io: &mut Io<'_>,
@@ -156,22 +208,28 @@ impl Replica {
 
         // A checksum covers a whole block, so a partial write needs the rest of it.
         let skipped = (offset % BLOCK) as usize;
-        let whole = if skipped == 0 && data.len().is_multiple_of(BLOCK_BYTES) {
-            Bytes::copy_from_slice(data)
+        let awaited = if skipped == 0 && data.len().is_multiple_of(BLOCK_BYTES) {
+            self.accept(io, blocks.start, data)?
+        } else if blocks.clone().any(|block| self.device.journal.is_followed(block)) {
+            return Err(Error::Journal);
         } else {
             let mut whole = vec![0; blocks.len() * BLOCK_BYTES];
             match self.read_blocks(io, blocks.clone(), &mut whole)? {
                 Outcome::Done => whole[skipped..skipped + data.len()].copy_from_slice(data),
                 outcome => return Ok(outcome),
             }
-            Bytes::from(whole)
+            self.accept(io, blocks.start, &whole)?
         };
 
-        for (block, data) in blocks.zip(whole.chunks(BLOCK_BYTES)) {
-            let sum = checksum(block, data);
-            self.stage(block, sum, if sum == 0 { Bytes::new() } else { whole.slice_ref(data) });
-        }
-        self.send_ahead(io).map(|()| Outcome::Done)
+        bug!(early_commit_block_is_answered => if awaited == Awaited::Transaction { return Ok(Outcome::Done) });
+        Ok(match awaited {
+            Awaited::Nothing => Outcome::Done,
+            Awaited::Flush => self.flush(io, session)?.map_or(Outcome::Fenced, Outcome::Committing),
+            Awaited::Transaction => {
+                let goal = Goal::Transaction(self.device.commits);
+                Outcome::Committing(Flush { session, goal, began: io.cx.now, covered: None })
+            }
+        })
     }
 
     /// Makes a range read as zeros, and frees its space. What is done is removed from `range`.
@@ -197,7 +255,7 @@ impl Replica {
                     range.start,
                     &ZEROS[..(end - range.start) as usize],
                 )? {
-                    Outcome::Done => range.start = end,
+                    Outcome::Done | Outcome::Committing(_) => range.start = end,
                     outcome => return Ok(outcome),
                 }
                 continue;
@@ -208,7 +266,10 @@ impl Replica {
             }
 
             let end = whole_end.min((range.start / LEAF_SPAN + 1) * LEAF_SPAN);
-            self.discard_blocks(io, (range.start / BLOCK) as u32..(end / BLOCK) as u32)?;
+            let blocks = (range.start / BLOCK) as u32..(end / BLOCK) as u32;
+            self.device.journal.forget(&blocks);
+            self.discard_blocks(io, blocks)?;
+            self.send_ahead(io)?;
             range.start = end;
         }
         Ok(Outcome::Done)
@@ -220,16 +281,29 @@ impl Replica {
             return Ok(None);
         }
 
-        self.commit_piece(io)?;
+        self.commit_piece(io, None)?;
         self.device.flushed = self.log.appended;
-        Ok(Some(Flush { session, txid: self.position().txid, entries: self.log.appended }))
+        let goal =
+            Goal::Changes(Durable { txid: self.position().txid, entries: self.log.appended });
+        Ok(Some(Flush {
+            session,
+            goal,
+            began: io.cx.now,
+            covered: self.device.piece.unflushed.take(),
+        }))
     }
 
     /// Returns whether the writes of a flush are durable, here and on the rest of the in-sync set.
     pub fn poll_flush(&self, flush: Flush) -> Outcome {
-        let is_local = self.log.synced >= flush.entries;
+        let Durable { txid, entries } = match flush.goal {
+            Goal::Changes(durable) => durable,
+            Goal::Transaction(earlier) if self.device.commits > earlier => self.device.last_commit,
+            Goal::Transaction(_) => Durable { txid: u64::MAX, entries: u64::MAX },
+        };
+
+        let is_local = self.log.synced >= entries;
         bug!(flush_skips_the_local_log => let is_local = true);
-        let is_remote = self.progress.durable >= flush.txid;
+        let is_remote = self.progress.durable >= txid;
         bug!(flush_skips_the_replicas => let is_remote = true);
         match self.is_attached(flush.session) {
             true if is_local && is_remote => Outcome::Done,
@@ -254,64 +328,6 @@ impl Replica {
         bytes >= MAX_UNREPLICATED_BYTES::get() || self.is_full()
     }
 
-    fn stage(&mut self, block: u32, sum: u64, data: Bytes) {
-        self.device.piece_bytes += ENTRY_BYTES + data.len();
-        self.device.piece.insert(block, (sum, data));
-    }
-
-    /// Discards blocks of one leaf.
-    fn discard_blocks(&mut self, io: &mut Io<'_>, blocks: Range<u32>) -> Result<(), Error> {
-        let number = leaf_of(blocks.start);
-        let is_staged = self.device.piece.range(children(number)).next().is_some();
-        if !is_staged && self.overlay.totals.get(number) == 0 {
-            return Ok(());
-        }
-
-        let leaf = self.overlay.leaf(io.disk, number)?.into_owned();
-        for block in blocks {
-            if leaf.get(block) != 0 {
-                self.stage(block, 0, Bytes::new());
-            } else {
-                bug!(discard_misses_recent_writes => continue);
-                self.device.piece.remove(&block);
-            }
-        }
-
-        self.send_ahead(io)
-    }
-
-    fn send_ahead(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
-        let is_large = self.device.piece_bytes >= PIECE_BYTES::get()
-            || self.device.piece.len() >= 8 * LEAF_BLOCKS as usize;
-        if is_large { self.commit_piece(io) } else { self.settle(io) }
-    }
-
-    /// Turns the writes since the last change into a change.
-    fn commit_piece(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
-        let piece = core::mem::take(&mut self.device.piece);
-        self.device.piece_bytes = 0;
-        if piece.is_empty() {
-            return Ok(());
-        }
-
-        // The change states its root before it is applied, and every replica verifies that.
-        let blocks: Vec<(u32, u64, &[u8])> =
-            piece.iter().map(|(block, (sum, data))| (*block, *sum, &data[..])).collect();
-        let mut root = self.overlay.totals.root();
-        for run in blocks.chunk_by(|left, right| leaf_of(left.0) == leaf_of(right.0)) {
-            let leaf = self.overlay.leaf(io.disk, leaf_of(run[0].0))?;
-            for (block, sum, _) in run {
-                root = root.wrapping_sub(leaf.get(*block)).wrapping_add(*sum);
-            }
-        }
-
-        let body = Patch::new(blocks.into_iter()).bytes().clone();
-        let position = Position { txid: self.position().txid + 1, checksum: root };
-        self.device.unreplicated.push_back((position.txid, body.len()));
-        self.submit(io, Command::Changed { position, body })?;
-        self.settle(io)
-    }
-
     /// Reads whole blocks, and starts the repair of those that are damaged.
     pub(super) fn read_blocks(
         &mut self,
@@ -325,11 +341,17 @@ impl Replica {
         let mut stored = Vec::new();
         let all: Vec<u32> = blocks.clone().collect();
         for run in all.chunk_by(|left, right| leaf_of(*left) == leaf_of(*right)) {
-            let leaf = self.overlay.leaf(io.disk, leaf_of(run[0]))?.into_owned();
+            let leaf = self.overlay.leaf(io.disk, leaf_of(run[0]))?.clone();
             for block in run.iter().copied() {
-                let staged = self.device.piece.get(&block).map(|(_, data)| data);
+                let staged = self.device.piece.blocks.get(&block).map(|(_, data)| data);
                 let target = &mut buffer[place(block)..place(block + 1)];
-                match staged.or_else(|| self.overlay.block(block)) {
+                match self
+                    .device
+                    .journal
+                    .held(block)
+                    .or(staged)
+                    .or_else(|| self.overlay.block(block))
+                {
                     Some(data) if !data.is_empty() => target.copy_from_slice(data),
                     None if leaf.get(block) != 0 => stored.push((block, leaf.get(block))),
                     _ => target.fill(0),

@@ -58,6 +58,10 @@ impl Repairs {
         invariant!(self.wanted.is_empty() || self.retry_at.is_some(), "a repair is retried");
     }
 
+    pub(super) fn wants(&self, block: u32) -> bool {
+        self.wanted.contains_key(&block)
+    }
+
     pub(super) fn suspect(&mut self, blocks: Vec<u32>) {
         let room = MAX_REPAIRS::get().saturating_sub(self.suspects.len());
         self.suspects.extend(blocks.into_iter().take(room));
@@ -150,7 +154,7 @@ impl Replica {
 
     /// Ends a repair if the block has been overwritten.
     fn still_wants(&mut self, io: &mut Io<'_>, block: u32, sum: u64) -> Result<bool, Error> {
-        let is_current = self.overlay.leaf(io.disk, leaf_of(block))?.get(block) == sum;
+        let is_current = self.overlay.sum(io.disk, block)? == sum;
         if !is_current {
             self.repairs.wanted.remove(&block);
         }
@@ -208,6 +212,7 @@ impl Replica {
             self.repairs.repaired += 1;
             // It needs no log entry: after a crash the damage is found again.
             self.overlay.put(io.disk, block, sum, data)?;
+            self.overlay.active.has_unlogged = true;
         }
         Ok(())
     }

@@ -1,7 +1,5 @@
 //! Shows a [`Device`] as a file, to which a loop device can be attached.
 
-mod writes;
-
 use std::cell::Cell;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -9,7 +7,6 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -23,25 +20,15 @@ use quorate_volume::{BLOCK_BYTES, MAX_VOLUME_BYTES};
 
 use crate::device::{Device, Refusal};
 use crate::kernel;
-use writes::{Answer, MAX_REQUESTS, Write};
 
 /// The attributes never change.
 const TTL: Duration = Duration::from_secs(1 << 30);
 const FILE: INodeNo = INodeNo(2);
+/// Maximum number of reads and writes in progress. It is more than the loop device's 128 requests make, so that
+/// writes that wait keep no read out.
+const MAX_REQUESTS: u16 = 1_024;
 
-struct Served {
-    device: Arc<dyn Device>,
-    writes: SyncSender<Write<Written>>,
-}
-
-/// The reply to a write, and the write's length.
-struct Written(ReplyWrite, u32);
-
-impl Answer for Written {
-    fn send(self, has_succeeded: bool) {
-        if has_succeeded { self.0.written(self.1) } else { self.0.error(Errno::EIO) }
-    }
-}
+struct Served(Arc<dyn Device>);
 
 /// Mounts a file system at `directory`, and returns the path of the file that shows `device`. It is
 /// served until the connection is [aborted](crate::abort), or this process ends.
@@ -57,20 +44,12 @@ pub fn serve(device: Arc<dyn Device>, directory: &Path) -> io::Result<PathBuf> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("quorate"), directory, Some("fuse.quorate"), flags, Some(options.as_str()))?;
 
-    let (writes, queue) = mpsc::sync_channel(MAX_REQUESTS.into());
-    let served = Served { device: Arc::clone(&device), writes };
-    thread::Builder::new().name("volume-writes".to_owned()).spawn(move || {
-        kernel::become_io_flusher();
-        writes::perform(&*device, &queue);
-    })?;
-
-    // A second thread would reorder writes. With `journal_async_commit`, a commit block does not wait for the
-    // rest of its transaction, and ext4 cannot recover if it reaches a replica first.
+    // A second thread would reorder writes, and a page that was read earlier could overwrite one read later.
     let mut config = Config::default();
     config.n_threads = Some(1);
     // The loop device's requests have the credentials of whoever uses the volume. The directory's
     // parent keeps other users from the file.
-    let session = Session::from_fd(served, connection.into(), SessionACL::All, config)?;
+    let session = Session::from_fd(Served(device), connection.into(), SessionACL::All, config)?;
 
     // It ends with an error after an abort, which the users of the file see for themselves.
     let run = move || drop((session.run(), namespace));
@@ -110,7 +89,7 @@ fn prepare_thread() {
 impl Served {
     fn device(&self) -> &dyn Device {
         prepare_thread();
-        &*self.device
+        &*self.0
     }
 }
 
@@ -173,11 +152,13 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        prepare_thread();
-        let answer = Written(reply, data.len() as u32);
-        if let Err(unsent) = self.writes.send(Write { offset, data: data.to_vec(), answer }) {
-            unsent.0.answer.send(false);
-        }
+        let length = data.len() as u32;
+        // A reply that is dropped is an error too.
+        let answer = move |has_succeeded| match has_succeeded {
+            true => reply.written(length),
+            false => reply.error(Errno::EIO),
+        };
+        self.device().write(offset, data, Box::new(answer));
     }
 
     /// The loop device only punches holes and zeroes ranges, which are the same here.
@@ -198,7 +179,7 @@ impl Filesystem for Served {
         finish(reply, &self.device().discard(offset..offset + length));
     }
 
-    /// What the file system has committed is [durable already](writes).
+    /// What the file system has committed is [durable already](crate::answers).
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         finish(reply, &self.device().check());
     }

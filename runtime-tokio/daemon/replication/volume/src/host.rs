@@ -1,10 +1,11 @@
 //! The threads of an open replica.
 //!
-//! One thread handles its inputs and timers, and one runs its store. The device's threads call the
-//! replica directly, under a lock, which saves two context switches for each request. The calling thread
-//! also performs the fsync that it needs, without the lock.
+//! One thread handles its inputs and timers, and one runs its store. Each change of threads costs a commit
+//! about as much as its fsync. So the device's thread calls the replica directly, under a lock, and performs a
+//! small commit's fsync without it. The connection's task delivers the acknowledgements in the same way.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TrySendError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::thread;
@@ -12,8 +13,12 @@ use std::time::{Duration, SystemTime};
 
 use quorate_machine::{Cx, NodeId, Time, WallTime};
 use quorate_platform::clock::boot_ns;
-use quorate_volume::{Error, File, Io, Message, Opened, Options, Output, Point, Replica, Store};
+use quorate_volume::throttle::Sample;
+use quorate_volume::{
+    Error, File, Io, Message, Opened, Options, Output, Point, Replica, Session, Store,
+};
 
+use crate::answers::{Answer, Answers};
 use crate::files::Files;
 use crate::kernel;
 
@@ -23,6 +28,8 @@ const MAX_INPUTS: usize = 4_096;
 const MAX_GROUP: usize = 64;
 /// Maximum sleep of the replica's thread. The device's threads set timers without waking it.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
+/// Maximum size of a commit whose fsync the device's thread performs, in bytes. Reads wait meanwhile.
+const MAX_INLINE_SYNC_BYTES: u64 = 256 << 10;
 
 /// Why a replica has stopped, or takes no more work.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -63,6 +70,8 @@ type Queues = (SyncSender<Input>, Sender<StoreTask>);
 pub(crate) struct State {
     pub(crate) replica: Replica,
     files: Files,
+    /// Invariant: empty once the replica's threads have ended.
+    answers: Answers,
     /// Invariant: empty between calls, unless the replica has stopped.
     outputs: Vec<Output>,
     /// The files for the log's fsync, unless one is in progress. Invariant: only the thread that has taken
@@ -89,6 +98,10 @@ struct Shared {
     /// of the state may be held on a disk that hangs. It is shared, because a sender wakes a thread that
     /// needs it at once. Invariant: once `None` it stays so, and [`Volume::lock`] then fails.
     queues: RwLock<Option<Queues>>,
+    /// The number of inputs that have been submitted, and not handled.
+    queued: AtomicUsize,
+    /// What the device's flushes have done. It is read by a task, which must not wait for the state.
+    sample: Mutex<Sample>,
     listener: Box<dyn Listener>,
     files: Files,
 }
@@ -103,9 +116,13 @@ impl std::fmt::Debug for Volume {
     }
 }
 
+fn now() -> Time {
+    Time(boot_ns() / 1_000)
+}
+
 fn context(me: NodeId, entropy: u64) -> Cx {
     let wall = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-    Cx { me, now: Time(boot_ns() / 1_000), wall: WallTime(wall), entropy }
+    Cx { me, now: now(), wall: WallTime(wall), entropy }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -118,6 +135,8 @@ struct StopOnDrop(Volume);
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.0.stop();
+        // A device's thread may still be in a call. It makes no further one.
+        lock(&self.0.0.state).answers = Answers::default();
     }
 }
 
@@ -141,6 +160,7 @@ impl Volume {
         let state = State {
             replica,
             files: files.clone(),
+            answers: Answers::default(),
             outputs: Vec::new(),
             sync_files: Some(files.clone()),
             sleepers: 0,
@@ -151,6 +171,8 @@ impl Volume {
             state: Mutex::new(state),
             changed: Condvar::new(),
             queues: RwLock::new(Some((inputs, tasks))),
+            queued: AtomicUsize::new(0),
+            sample: Mutex::default(),
             listener,
             files,
         }));
@@ -175,8 +197,7 @@ impl Volume {
             if let Err(failure) = work(&running.0) {
                 running.0.fail(&failure);
             }
-            // A device's thread may still be in a call. It makes no further one.
-            drop(lock(&running.0.0.state));
+            drop(running);
             drop(guard);
         };
         let spawned = thread::Builder::new().name(name.to_owned()).spawn(run);
@@ -200,12 +221,88 @@ impl Volume {
     ) -> Result<(), Failure> {
         let queues = self.queues();
         let (inputs, _) = queues.as_ref().ok_or(Failure::Stopped)?;
+        self.0.queued.fetch_add(1, Ordering::SeqCst);
         let sent = inputs.try_send(Box::new(input));
         drop(queues);
-        sent.map_err(|error| match error {
-            TrySendError::Full(_) => Failure::Overloaded,
-            TrySendError::Disconnected(_) => Failure::Stopped,
+
+        sent.map_err(|error| {
+            self.0.queued.fetch_sub(1, Ordering::SeqCst);
+            match error {
+                TrySendError::Full(_) => Failure::Overloaded,
+                TrySendError::Disconnected(_) => Failure::Stopped,
+            }
         })
+    }
+
+    /// Passes a message from another replica on. It waits neither for the disk nor for another thread.
+    pub fn deliver(&self, from: NodeId, message: Message) -> Result<(), Failure> {
+        // It must not overtake an input, and a write that it unblocks would touch the disk.
+        let state = self.0.state.try_lock().ok().filter(|state| {
+            let is_next = self.0.queued.load(Ordering::SeqCst) == 0 && self.queues().is_some();
+            is_next && state.replica.is_light(&message) && !state.answers.is_blocked()
+        });
+        let Some(mut state) = state else {
+            return self.submit(move |replica, io| replica.on_message(io, from, message));
+        };
+
+        self.call(&mut state, |replica, io| replica.on_message(io, from, message))?;
+        self.answer(&mut state)?;
+        self.0.listener.on_turn(&state.replica);
+        self.hand_over_sync(state)
+    }
+
+    /// Writes to the device.
+    pub(crate) fn write(
+        &self,
+        write: (Session, u64, &[u8]),
+        answer: Answer,
+    ) -> Result<(), Failure> {
+        let mut state = self.lock()?;
+        self.with_answers(&mut state, |answers, replica, io| {
+            answers.write((replica, io), write, answer)
+        })?;
+        self.answer(&mut state)?;
+
+        match state.answers.committing_bytes() <= MAX_INLINE_SYNC_BYTES {
+            true => self.sync(state).map(drop),
+            false => self.hand_over_sync(state),
+        }
+    }
+
+    /// Wakes the replica's thread if an fsync is due.
+    fn hand_over_sync(&self, state: MutexGuard<'_, State>) -> Result<(), Failure> {
+        let is_due = state.may_sync();
+        drop(state);
+        if is_due { self.submit(|_, _| Ok(())) } else { Ok(()) }
+    }
+
+    pub(crate) fn take_sample(&self) -> Sample {
+        std::mem::take(&mut lock(&self.0.sample))
+    }
+
+    /// Lets the device's requests go on, after the replica has changed.
+    fn answer(&self, state: &mut State) -> Result<(), Failure> {
+        if state.answers.is_blocked() {
+            self.with_answers(state, Answers::retry)?;
+        }
+        state.answers.poll(&state.replica, |flush| flush.measure(now(), &mut lock(&self.0.sample)));
+
+        if state.sleepers > 0 {
+            self.0.changed.notify_all();
+        }
+        Ok(())
+    }
+
+    fn with_answers(
+        &self,
+        state: &mut State,
+        work: impl FnOnce(&mut Answers, &mut Replica, &mut Io<'_>) -> Result<(), Error>,
+    ) -> Result<(), Failure> {
+        // After an error they are dropped here, and so fail.
+        let mut answers = std::mem::take(&mut state.answers);
+        self.call(state, |replica, io| work(&mut answers, replica, io))?;
+        state.answers = answers;
+        Ok(())
     }
 
     /// Queues work behind the store's jobs. An error stops the replica.
@@ -303,9 +400,7 @@ impl Volume {
             quorate_machine::invariant!(state.sync_files.is_none(), "fsyncs never overlap");
             state.sync_files = Some(files);
             self.call(&mut state, |replica, io| replica.on_synced(io, sync))?;
-            if state.sleepers > 0 {
-                self.0.changed.notify_all();
-            }
+            self.answer(&mut state)?;
         }
         Ok(state)
     }
@@ -321,24 +416,20 @@ impl Volume {
             let mut state = self.lock()?;
             for input in first.into_iter().chain(inputs.try_iter()).take(MAX_GROUP) {
                 self.call(&mut state, input)?;
+                self.0.queued.fetch_sub(1, Ordering::SeqCst);
             }
 
-            let now = Time(boot_ns() / 1_000);
+            let now = now();
             if state.replica.deadline().is_some_and(|at| at <= now) {
                 self.call(&mut state, Replica::on_tick)?;
             }
 
+            self.answer(&mut state)?;
             let state = self.sync(state)?;
             self.0.listener.on_turn(&state.replica);
 
             let left = state.replica.deadline().map(|at| Duration::from_micros(at.since_us(now)));
             sleep = left.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
-
-            let has_sleepers = state.sleepers > 0;
-            drop(state);
-            if has_sleepers {
-                self.0.changed.notify_all();
-            }
         }
     }
 

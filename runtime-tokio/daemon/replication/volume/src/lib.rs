@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
+mod answers;
 pub mod archive;
 mod device;
 mod files;
@@ -30,6 +31,7 @@ mod scratch;
 mod support;
 mod view;
 
+pub use answers::Answer;
 pub use device::{Device, Live, Refusal};
 pub use files::Files;
 pub use fuse::serve;

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 use quorate_volume::{BLOCK_BYTES, LEAF_BLOCKS};
 
+use crate::answers::Answer;
 use crate::device::{Device, Refusal};
 use crate::files::read_padded;
 use crate::view::View;
@@ -54,6 +55,16 @@ impl Scratch {
         }
         Ok(all)
     }
+
+    fn store(&self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let blocks = blocks_of(offset, data.len());
+        let mut whole = self.read_blocks(&written, &blocks)?;
+        whole[(offset % BLOCK) as usize..][..data.len()].copy_from_slice(data);
+        self.file.write_all_at(&whole, offset / BLOCK * BLOCK).map_err(scratch_failed)?;
+        written.extend(blocks);
+        Ok(())
+    }
 }
 
 impl Device for Scratch {
@@ -64,14 +75,8 @@ impl Device for Scratch {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let blocks = blocks_of(offset, data.len());
-        let mut whole = self.read_blocks(&written, &blocks)?;
-        whole[(offset % BLOCK) as usize..][..data.len()].copy_from_slice(data);
-        self.file.write_all_at(&whole, offset / BLOCK * BLOCK).map_err(scratch_failed)?;
-        written.extend(blocks);
-        Ok(())
+    fn write(&self, offset: u64, data: &[u8], answer: Answer) {
+        answer(self.store(offset, data).is_ok());
     }
 
     fn discard(&self, range: Range<u64>) -> Result<(), Refusal> {
@@ -79,15 +84,7 @@ impl Device for Scratch {
         range
             .clone()
             .step_by(256 * BLOCK_BYTES)
-            .try_for_each(|start| self.write(start, &zeros(start)))
-    }
-
-    fn may_commit(&self, _: u64, _: &[u8]) -> bool {
-        false
-    }
-
-    fn flush(&self) -> Result<(), Refusal> {
-        Ok(())
+            .try_for_each(|start| self.store(start, &zeros(start)))
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -10,7 +10,8 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::task;
-use quorate_volume::{Error, Io, Message, Replica};
+use quorate_volume::Message;
+use quorate_volume_host::{Failure, Volume};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -28,7 +29,7 @@ const REDIAL: Duration = Duration::from_millis(200);
 /// Timeout for a peer to accept a connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Handler = fn(&mut Replica, &mut Io<'_>, NodeId, Message) -> Result<(), Error>;
+type Handler = fn(&Volume, NodeId, Message) -> Result<(), Failure>;
 
 /// Counts the connections to other zones.
 static ZONE_LINKS: AtomicU64 = AtomicU64::new(0);
@@ -124,7 +125,7 @@ impl OpenVolume {
             }
             link.tell(true);
         }
-        let error = self.exchange(peer, stream, queued, Replica::on_message).await;
+        let error = self.exchange(peer, stream, queued, Volume::deliver).await;
         debug!(app = %self.spec.app, peer = %peer.short(), %error, "a volume's link has ended");
     }
 
@@ -139,7 +140,10 @@ impl OpenVolume {
         let link = Registered { volume: self, peer, queue };
         let run = async move {
             let _link = link;
-            self.exchange(peer, stream.in_bulk(), queued, Replica::on_zone_message).await
+            let handler: Handler = |volume, from, message| {
+                volume.submit(move |replica, io| replica.on_zone_message(io, from, message))
+            };
+            self.exchange(peer, stream.in_bulk(), queued, handler).await
         };
         (peer, run)
     }
@@ -180,9 +184,7 @@ impl OpenVolume {
             reader.read_exact(&mut frame[..length]).await?;
 
             let message = decode(&frame[..length])?;
-            self.volume
-                .submit(move |replica, io| handler(replica, io, peer, message))
-                .map_err(io::Error::other)?;
+            handler(&self.volume, peer, message).map_err(io::Error::other)?;
         }
     }
 }
