@@ -26,8 +26,14 @@ pub(crate) use reader::Update;
 pub(crate) enum Route {
     /// It is stored.
     Plain,
-    /// It is stored with these blocks that were held, and is answered once it is durable.
-    Durable(Vec<(u32, Bytes)>),
+    /// It is stored, and is answered once it is durable.
+    Durable,
+    /// It is the journal's superblock, and is stored with these blocks that were held. The flag is set if it
+    /// must be durable.
+    Tail(Vec<(u32, Bytes)>, bool),
+    /// It is the file system's superblock. The kernel records an inconsistency there, without the journal, and
+    /// writes nothing after that. So it is [durable](Route::Durable) if it has changed.
+    First,
     /// A transaction in the journal has it too. If it differs from that, it must be [held](Journal::hold).
     Repeated,
     /// It belongs to a transaction that is not complete. The flag is set for its commit block.
@@ -98,14 +104,17 @@ impl Journal {
         let Some(superblock) = self.superblock else { return Ok(Route::Plain) };
         let Some(extents) = superblock.journal.filter(|_| !matches!(self.phase, Phase::Stored))
         else {
-            return Ok(Route::Durable(Vec::new()));
+            return Ok(Route::Durable);
         };
 
         match extents.position_of(block) {
-            Some(0) => Ok(Route::Durable(self.on_superblock(Ring::read(data, extents.blocks())))),
+            Some(0) => {
+                // Otherwise it only has to precede later writes, which all do in a volume.
+                let ring = Ring::read(data, extents.blocks());
+                Ok(Route::Tail(self.on_superblock(ring), ring.is_none_or(|it| it.has_error)))
+            }
             Some(position) => self.on_ring(extents, (position, block), data),
-            // The kernel records an inconsistency there, without the journal, and writes nothing after that.
-            None if block == 0 => Ok(Route::Durable(Vec::new())),
+            None if block == 0 => Ok(Route::First),
             None if self.live.contains_key(&block) => Ok(Route::Repeated),
             None => Ok(Route::Plain),
         }
@@ -135,7 +144,7 @@ impl Journal {
         }
         let Phase::Followed(reader) = &mut self.phase else {
             self.phase = Phase::Stored;
-            return Ok(Route::Durable(Vec::new()));
+            return Ok(Route::Durable);
         };
 
         let number = reader.number;

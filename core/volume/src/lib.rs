@@ -2,7 +2,7 @@
 //!
 //! Writes are collected into changes of [`quorate_replication`], and a flush waits until they are
 //! durable on its in-sync set. Every replica applies the changes in order, so it always has a state
-//! that a disk could have had after a power failure.
+//! that a disk could have had after a power failure. A transaction of ext4's journal becomes one change.
 //!
 //! A host runs two activities for each open replica. Both call a [`Disk`] synchronously:
 //!

@@ -99,7 +99,9 @@ impl Log {
 
     pub(crate) fn append(&mut self, disk: &mut dyn Disk, entry: &Entry) -> Result<(), Error> {
         let (generation, offset) = self.end;
-        let mut bytes = vec![0; HEADER_BYTES];
+        let size = postcard::serialized_size(entry).expect("an entry can be encoded");
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + size);
+        bytes.resize(HEADER_BYTES, 0);
         postcard::to_extend(entry, &mut bytes).expect("serializing to a Vec cannot fail");
         let (header, body) = bytes.split_at_mut(HEADER_BYTES);
         self.chain = link(self.chain, generation, body);

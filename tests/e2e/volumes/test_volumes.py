@@ -108,8 +108,8 @@ class Failover(Case):
         before = self.lan.bytes_over_cable(standby)
         self.site.start(standby)
         self.site.settled()
-        # The journal has a second copy of the data. The rest is metadata and the packets' headers.
-        self.assertLess(self.lan.bytes_over_cable(standby) - before, 2 * 40 * MB + 5 * MB)
+        # The rest is metadata and the packets' headers.
+        self.assertLess(self.lan.bytes_over_cable(standby) - before, 40 * MB + 5 * MB)
 
 
 class Space(Case):

@@ -56,6 +56,8 @@ pub(crate) struct Ring {
     pub(crate) first: u32,
     /// The position and the number of the oldest transaction that a recovery would replay.
     pub(crate) tail: (u32, u32),
+    /// Whether the kernel has recorded an error, so that the next mount repairs the file system.
+    pub(crate) has_error: bool,
 }
 
 impl Ring {
@@ -67,7 +69,8 @@ impl Ring {
             && word(block, 0x28)? & !OPTIONAL_FEATURES == REQUIRED_FEATURES;
         let (first, number, start) = (word(block, 0x14)?, word(block, 0x18)?, word(block, 0x1c)?);
         let is_used = first > 0 && (first..blocks).contains(&start);
-        (is_known && is_used).then_some(Ring { first, tail: (start, number) })
+        let has_error = word(block, 0x20)? != 0;
+        (is_known && is_used).then_some(Ring { first, tail: (start, number), has_error })
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Begins at the tail of a ring that is still empty.
-    pub(super) fn new(extents: Extents, Ring { first, tail: (next, number) }: Ring) -> Reader {
+    pub(super) fn new(extents: Extents, Ring { first, tail: (next, number), .. }: Ring) -> Reader {
         Reader { extents, first, next, number, early: BTreeMap::new(), tags: VecDeque::new() }
     }
 

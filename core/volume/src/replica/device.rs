@@ -124,6 +124,7 @@ impl Flush {
         let Some((since, bytes @ 1..)) = self.covered else { return };
         let waited_us = now.since_us(self.began);
         sample.bytes += bytes;
+        sample.most_bytes = sample.most_bytes.max(bytes);
         sample.span_us += now.since_us(since);
         sample.flush_us = Some(sample.flush_us.map_or(waited_us, |it| it.min(waited_us)));
     }
@@ -281,7 +282,7 @@ impl Replica {
             return Ok(None);
         }
 
-        self.commit_piece(io, None)?;
+        self.commit_piece(io, Vec::new())?;
         self.device.flushed = self.log.appended;
         let goal =
             Goal::Changes(Durable { txid: self.position().txid, entries: self.log.appended });

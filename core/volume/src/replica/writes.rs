@@ -1,6 +1,7 @@
 //! Turns the writes to the device into changes, and a transaction of the [journal](crate::journal) into one.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
@@ -68,16 +69,23 @@ impl Replica {
         let mut awaited = Awaited::Nothing;
         for (block, data) in (first..).zip(data.chunks(BLOCK_BYTES)) {
             let route = self.device.journal.route(block, data)?;
-            if !matches!(route, Route::Repeated) {
+            if !matches!(route, Route::Repeated | Route::First) {
                 self.device.piece.unflushed.get_or_insert((io.cx.now, 0));
             }
 
             match route {
                 Route::Plain => self.device.piece.write(block, Bytes::copy_from_slice(data)),
-                Route::Durable(held) => {
+                Route::First if self.has_data(io, block, data)? => {}
+                Route::Durable | Route::First => {
+                    self.device.piece.write(block, Bytes::copy_from_slice(data));
+                    awaited = awaited.max(Awaited::Flush);
+                }
+                Route::Tail(held, is_durable) => {
                     let all = held.into_iter().chain([(block, Bytes::copy_from_slice(data))]);
                     all.for_each(|(block, data)| self.device.piece.write(block, data));
-                    awaited = awaited.max(Awaited::Flush);
+                    self.commit_piece(io, Vec::new())?;
+                    awaited =
+                        awaited.max(if is_durable { Awaited::Flush } else { Awaited::Nothing });
                 }
                 Route::Repeated => {
                     bug!(racing_write_is_stored => {
@@ -153,12 +161,16 @@ impl Replica {
             }
             journal.ahead = journal.updates.len();
             piece.is_journal_clear = false;
-            return self.commit_piece(io, Some(Part::Ahead));
+            self.commit_piece(io, Vec::new())?;
+
+            // The commit then waits only for the end of the log.
+            self.device.flushed = self.log.appended;
+            return Ok(());
         }
 
         let piece = &self.device.piece;
         match piece.bytes >= PIECE_BYTES::get() || piece.blocks.len() >= 8 * LEAF_BLOCKS as usize {
-            true => self.commit_piece(io, None),
+            true => self.commit_piece(io, Vec::new()),
             false => self.settle(io),
         }
     }
@@ -196,21 +208,15 @@ impl Replica {
             }
         }
 
-        let part = (!moves.is_empty()).then(|| Part::Last(moves.into_values().collect()));
-        self.commit_piece(io, part)?;
+        self.commit_piece(io, moves.into_values().collect())?;
         self.device.on_committed(self.position().txid, self.log.appended);
         Ok(())
     }
 
-    /// Turns the writes since the last change into a change.
-    pub(super) fn commit_piece(
-        &mut self,
-        io: &mut Io<'_>,
-        part: Option<Part>,
-    ) -> Result<(), Error> {
+    /// Turns the writes since the last change into a change, which also makes these moves.
+    pub(super) fn commit_piece(&mut self, io: &mut Io<'_>, moves: Vec<Move>) -> Result<(), Error> {
         let piece = core::mem::take(&mut self.device.piece.blocks);
         self.device.piece.bytes = 0;
-        let moves = if let Some(Part::Last(moves)) = &part { &moves[..] } else { &[] };
         if piece.is_empty() && moves.is_empty() {
             return Ok(());
         }
@@ -222,6 +228,10 @@ impl Replica {
             root = root.wrapping_sub(self.overlay.sum(io.disk, block)?).wrapping_add(sum);
         }
 
+        let part = match moves.is_empty() {
+            true => (self.device.journal.ahead > 0).then_some(Part::Ahead),
+            false => Some(Part::Last(moves)),
+        };
         let blocks = piece.iter().map(|(block, (sum, data))| (*block, *sum, &data[..]));
         let body = Body::encode(blocks, part.as_ref());
         let position = Position { txid: self.position().txid + 1, checksum: root };

@@ -263,7 +263,7 @@ impl Volume {
         })?;
         self.answer(&mut state)?;
 
-        match state.answers.committing_bytes() <= MAX_INLINE_SYNC_BYTES {
+        match (1..=MAX_INLINE_SYNC_BYTES).contains(&state.answers.committing_bytes()) {
             true => self.sync(state).map(drop),
             false => self.hand_over_sync(state),
         }

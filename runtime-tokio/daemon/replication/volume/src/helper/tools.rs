@@ -21,7 +21,8 @@ const FEATURES: &str = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,ext
     sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
 /// With `data=journal`, a file's data and its size are in one transaction, so a crash leaves no new file
 /// empty, and no zeros at the end of one that was appended to. `journal_async_commit` makes a commit one
-/// flush instead of two. The inode tables need no zeros, because the image has them.
+/// request. The device keeps writes in order, and answers a commit once it is durable, so it needs no barriers.
+/// The inode tables need no zeros, because the image has them.
 const MOUNT_OPTIONS: &str = "loop,noatime,nodev,nosuid,data=journal,journal_async_commit,nobarrier,\
     discard,noinit_itable,errors=remount-ro";
 /// The size of an inode, as `format` sets it.

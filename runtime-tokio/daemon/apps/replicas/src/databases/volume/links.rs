@@ -20,7 +20,7 @@ use tracing::debug;
 
 use super::{OpenVolume, lock};
 
-/// Maximum size of a message, in bytes. A change has at most one request of the kernel's beyond a piece.
+/// Maximum size of a message, in bytes. A change that is sent has at most 4 MiB.
 const MAX_MESSAGE_BYTES: usize = 20 << 20;
 /// Maximum number of messages that wait for a peer. The protocols limit their size.
 const MAX_QUEUED: usize = 8_192;
@@ -193,22 +193,39 @@ async fn send(
     mut writer: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<Message>,
 ) -> io::Result<()> {
-    while let Some(message) = queued.recv().await {
-        writer.write_all(&encode(&message)?).await?;
+    while let Some(first) = queued.recv().await {
+        // The buffers last while messages keep coming, so that an idle link has none.
+        let mut encoder = Encoder::default();
+        let mut next = Some(first);
+        while let Some(message) = next {
+            writer.write_all(encoder.encode(&message)?).await?;
+            next = queued.try_recv().ok();
+        }
     }
     Ok(())
 }
 
-/// Returns a message's frame: its length, the length of the message, and the compressed message. Most of a
-/// small commit is the journal's own blocks, which are nearly empty.
-fn encode(message: &Message) -> io::Result<Vec<u8>> {
-    let plain = postcard::to_vec(message).map_err(io::Error::other)?;
-    let mut frame = vec![0; 8 + get_maximum_output_size(plain.len())];
-    let packed = compress_into(&plain, &mut frame[8..]).map_err(io::Error::other)?;
-    frame.truncate(8 + packed);
-    frame[..4].copy_from_slice(&(4 + packed as u32).to_le_bytes());
-    frame[4..8].copy_from_slice(&(plain.len() as u32).to_le_bytes());
-    Ok(frame)
+#[derive(Default)]
+struct Encoder {
+    plain: Vec<u8>,
+    frame: Vec<u8>,
+}
+
+impl Encoder {
+    /// Returns a message's frame: its length, the length of the message, and the compressed message.
+    fn encode(&mut self, message: &Message) -> io::Result<&[u8]> {
+        let length = postcard::serialized_size(message).map_err(io::Error::other)?;
+        if self.plain.len() < length {
+            self.plain = vec![0; length];
+            self.frame = vec![0; 8 + get_maximum_output_size(length)];
+        }
+
+        let plain = postcard::to_slice(message, &mut self.plain).map_err(io::Error::other)?;
+        let packed = compress_into(plain, &mut self.frame[8..]).map_err(io::Error::other)?;
+        self.frame[..4].copy_from_slice(&(4 + packed as u32).to_le_bytes());
+        self.frame[4..8].copy_from_slice(&(length as u32).to_le_bytes());
+        Ok(&self.frame[..8 + packed])
+    }
 }
 
 /// Decodes a frame without its own length.

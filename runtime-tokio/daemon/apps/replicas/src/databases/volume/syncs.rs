@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::machine::Time;
 use quorate_core::procedures::barrier::{self, FileSystem};
+use quorate_platform::clock::boot_ns;
 use quorate_volume::throttle::Pace;
 use quorate_volume_host::Live;
 use quorate_volume_host::helper::{Request, Synced, Task, limit_dirty_pages};
@@ -21,6 +23,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const MAX_WAITING: usize = 16_384;
 /// Maximum number of helpers that may be killed in a row before the volumes count as failed.
 const MAX_RESTARTS: u32 = 3;
+
+fn now() -> Time {
+    Time(boot_ns() / 1_000)
+}
 
 /// Waits until the writes to a mounted file system are durable on its replicas.
 #[derive(Clone, Debug)]
@@ -81,7 +87,7 @@ impl Syncer {
     async fn sync_by(&mut self, request: Request) -> Result<Synced> {
         let began = Instant::now();
         let synced = self.ask(request).await?;
-        self.pace.on_synced(began.elapsed().as_micros() as u64, self.device.take_sample());
+        self.pace.on_synced(now(), began.elapsed().as_micros() as u64, self.device.take_sample());
         self.used = synced.usage().used;
         if self.limit.replace(self.pace.limit()) != self.limit {
             limit_dirty_pages(synced.device, self.pace.limit());
@@ -162,6 +168,7 @@ impl FileSystem for Serving<'_> {
             let until = self.due.min(Instant::now() + pause);
             let arrival = self.syncer.requests.recv_many(&mut waiting, MAX_WAITING);
             if timeout_at(until, arrival).await.is_ok() {
+                self.syncer.pace.on_reply(now());
                 break Ok(Request::Commit);
             }
             match self.syncer.has_writer().await {
