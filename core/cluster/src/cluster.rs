@@ -91,6 +91,7 @@ mod watches;
 use applying::Compacting;
 pub use backup::{InvalidState, MAX_REVISION, first_revision_after_restore, short_first_revision};
 use dedup::Deduplicator;
+pub(crate) use guard::renewal_due;
 pub use guard::{Guard, Loss};
 use leading::Leading;
 use log_effects::LogEffects;

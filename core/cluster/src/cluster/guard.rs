@@ -137,6 +137,25 @@ impl Guard {
     }
 }
 
+/// Returns when to renew a lease whose last acknowledged request was `sent`, and took `latency_ms`.
+///
+/// That is at most a third of the TTL later. Leases with the same TTL on one clock are due at the
+/// same ticks, so they share a beat, and each further lease adds no write to the log.
+#[must_use]
+pub(crate) fn renewal_due(sent: Time, ttl_ms: u64, latency_ms: u64) -> Time {
+    // A holder that is far from the leader asks earlier, so that the answer is in time.
+    let longest_ms = (ttl_ms / 3).saturating_sub(latency_ms);
+    let latest = sent.after_ms(longest_ms);
+
+    // The ticks are a little closer than necessary, to leave room for an ordinary latency. A holder
+    // that needs more would have to renew both at a tick and before it, so it ignores them.
+    let tick_ms = ttl_ms / 3 - ttl_ms / 48;
+    if !(1..=longest_ms).contains(&tick_ms) {
+        return latest;
+    }
+    Time(latest.0 - latest.0 % tick_ms.saturating_mul(1_000))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,6 +174,28 @@ mod tests {
         assert_eq!(guard.valid_until(), at(12_500));
         assert_eq!(guard.check(at(12_500)), Err(Loss::Expired));
         assert_eq!(guard.renew_at(), None);
+    }
+
+    #[test]
+    fn leases_with_the_same_ttl_are_renewed_together() {
+        let mut due = [(7_700, 0), (8_000, 21), (8_700, 60), (9_200, 100)]
+            .map(|(sent_ms, latency_ms)| renewal_due(at(sent_ms), 5_000, latency_ms));
+        assert_eq!(due, [at(7_810), at(9_372), at(9_372), at(9_372)]);
+
+        // A timer fires a little late.
+        due = due.map(|tick| renewal_due(tick.after_ms(2), 5_000, 25));
+        assert_eq!(due, [at(9_372), at(10_934), at(10_934), at(10_934)]);
+    }
+
+    #[test]
+    fn a_renewal_is_due_within_a_third_of_the_ttl_less_the_latency() {
+        for (ttl_ms, latency_ms) in [(1_000, 0), (3_000, 62), (3_000, 63), (5_000, 900)] {
+            for sent in (0..4_000).step_by(7).map(at) {
+                let due = renewal_due(sent, ttl_ms, latency_ms);
+                assert!(sent < due && due <= sent.after_ms(ttl_ms / 3 - latency_ms), "{sent:?}");
+            }
+        }
+        assert_eq!(renewal_due(at(1_562), 5_000, 900), at(2_328), "a slow holder skips the ticks");
     }
 
     #[test]
