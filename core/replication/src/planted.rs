@@ -39,6 +39,7 @@ quorate_machine::bugs! {
     restore_ignores_its_token in replication: "a restore discards what another node has committed since it was requested"
     restore_points_span_outages in replication: "a restore to a time at which the node was down or out of sync uses its last state from before"
     restore_trusts_timestamps in replication: "a restore uses a later state whose timestamp is earlier, because the clock was stepped back"
+    commits_count_as_idle_time in replication: "a check that has found commits is stored as an extension, which does not fit the stored timeline after a crash"
     repeated_time_is_missed in replication: "a restore to the last few seconds uses an old state from when the clock was ahead"
     capture_ignores_concurrent_changes in replication: "a directory's capture is published although its files changed while they were read"
     overflow_is_not_rescanned in replication: "a directory is not scanned after its change notifications were lost"

@@ -42,6 +42,19 @@ struct Interval {
     position: (u64, u64),
 }
 
+/// A later end for a timeline's last interval, from a check that has found nothing new. The host may store
+/// it in place of the timeline. Losing it only makes the timeline end earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Extension(Interval);
+
+/// Returns when the check after one at `now` is due. Those of idle replicas are due together, so that one
+/// write stores all their extensions.
+#[must_use]
+pub fn next_check(now: Time, is_idle: bool) -> Time {
+    let latest = now.after_ms(CHECK_INTERVAL_MS);
+    if is_idle { Time(latest.0 - latest.0 % (CHECK_INTERVAL_MS * 1_000)) } else { latest }
+}
+
 /// One check of the database by an in-sync replica. See [`Recorder::check`].
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
@@ -113,8 +126,19 @@ impl Timeline {
         &self.stops_ms
     }
 
-    /// Extends the last interval up to this check, or starts a new one.
-    pub fn observe(&mut self, Check { now_ms, elapsed_ms, state, position }: Check) {
+    /// Applies a stored extension, unless the timeline has changed since in another way.
+    pub fn extend(&mut self, Extension(extended): Extension) {
+        if let Some(last) = self.intervals.last_mut()
+            && extended == (Interval { to_ms: extended.to_ms, ..*last })
+        {
+            last.to_ms = last.to_ms.max(extended.to_ms);
+        }
+    }
+
+    /// Extends the last interval up to this check, or starts a new one. Returns the change if the replica
+    /// was idle. Otherwise the host must store the timeline.
+    pub fn observe(&mut self, check: Check) -> Option<Extension> {
+        let Check { now_ms, elapsed_ms, state, position } = check;
         if self.intervals.last().is_some_and(|last| last.last > state) {
             // The states were deleted externally, and their numbering has restarted.
             *self = Timeline::new(0);
@@ -127,8 +151,10 @@ impl Timeline {
             let is_followed = is_prompt || last.position == position;
             bug!(restore_points_span_outages => let is_followed = true);
             if is_followed && !is_stepped && now_ms >= last.to_ms {
+                let is_idle = is_prompt && (last.last, last.position) == (state, position);
+                bug!(commits_count_as_idle_time => let is_idle = is_prompt);
                 (last.to_ms, last.last, last.position) = (now_ms, state, position);
-                return;
+                return is_idle.then_some(Extension(*last));
             }
             if is_prompt {
                 last.to_ms = expected_ms.unwrap_or(last.to_ms);
@@ -139,6 +165,7 @@ impl Timeline {
         }
         let (from_ms, to_ms) = (now_ms, now_ms);
         self.intervals.push(Interval { from_ms, to_ms, first: state, last: state, position });
+        None
     }
 
     /// Forgets the time after `state` was recorded, because the later states are lost.
@@ -232,6 +259,25 @@ mod tests {
         // The clock showed 5,003 twice.
         let at = timeline(&[(5_000, None, 1, 1), (5_002, Some(10), 2, 2), (5_012, Some(10), 2, 2)]);
         assert_eq!([5_001, 5_003, 5_011].map(at), [Some(1), None, Some(2)]);
+    }
+
+    #[test]
+    fn an_extension_fits_only_the_interval_that_it_was_made_for() {
+        let check =
+            |now_ms, state| Check { now_ms, elapsed_ms: Some(10_000), state, position: (state, 0) };
+        let mut current = Timeline::new(0);
+        assert_eq!(current.observe(check(100_000, 1)), None);
+        let mut stored = current.clone();
+
+        let extensions = [110_000, 120_000].map(|at| current.observe(check(at, 1)).unwrap());
+        extensions.into_iter().rev().for_each(|extension| stored.extend(extension));
+        assert_eq!(stored, current);
+
+        // The clock is stepped back, so the extension ends after the new interval.
+        assert_eq!(current.observe(check(50_000, 1)), None);
+        stored = current.clone();
+        stored.extend(extensions[1]);
+        assert_eq!(stored, current);
     }
 
     #[test]

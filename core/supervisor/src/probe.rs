@@ -9,7 +9,7 @@ use quorate_machine::Time;
 use crate::io::Io;
 use crate::message::{Output, Task};
 
-/// Pause between two probes, in milliseconds.
+/// Probes start at the multiples of this interval, in milliseconds, so that one write serves all replicas on a disk.
 const INTERVAL_MS: u64 = 3_000;
 /// A disk is stalled once a probe has taken this many seconds.
 const STALLED_SECONDS: u32 = 10;
@@ -76,7 +76,10 @@ impl Probe {
             let slow_probes = if self.seconds >= SLOW_SECONDS { self.slow_probes + 1 } else { 0 };
             *self = Probe { isolated_probes, full_probes, slow_probes, ..Probe::default() };
         }
-        let due = *self.due.get_or_insert_with(|| io.after_ms(INTERVAL_MS));
+        let due = *self.due.get_or_insert_with(|| {
+            let latest = io.after_ms(INTERVAL_MS);
+            Time(latest.0 - latest.0 % (INTERVAL_MS * 1_000))
+        });
         if self.is_dead() || !io.reached(due) {
             return;
         }

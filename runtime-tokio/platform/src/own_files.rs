@@ -39,6 +39,7 @@ const NAMES: &[&str] = &[
     "peer-keys",
     "quorate.toml",
     "reception",
+    "reserve",
     "restored",
     "restoring.json",
     "rollout",

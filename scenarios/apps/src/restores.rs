@@ -6,9 +6,9 @@
 //!   If that showed a time twice, this holds for each moment at which the replica was undisturbed.
 //! - It is not refused if the clock was never stepped, and the replica was undisturbed at that time.
 
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time, WallTime};
+use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time, WallTime, earliest};
 use quorate_core::replication::Position;
-use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, Recorder, State, Timeline};
+use quorate_core::replication::timeline::{Extension, Recorder, State, Timeline, next_check};
 use quorate_sim::trial::Named;
 use quorate_sim::{Fault, HostCx, Loss, Plan, Rng, SimTime, System, View, ms, scenarios, secs};
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,8 @@ const AFTER_A_STEP: &str = "restored after a clock step";
 /// that the check has yet to notice. It is within the minute that the manual allows.
 const RESOLUTION_MS: u64 = 45_000;
 const ACTIVE_S: u64 = 900;
+/// Time for which the host keeps an extension in memory only.
+const GATHER_MS: u64 = 250;
 
 /// What the replica finds when it looks at its database and its clock.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -45,6 +47,7 @@ pub(crate) enum Record {
     /// A state, and the number of commits that it has.
     State(State, u64),
     Timeline(Timeline),
+    Extension(Extension),
 }
 
 /// The host of a replica's history. Its event is a completed check.
@@ -55,32 +58,54 @@ pub(crate) struct Replica {
     states: Vec<State>,
     /// The number of commits in each state.
     contents: Vec<u64>,
+    /// As it is stored, without its extension. Restores see only what is stored.
     timeline: Timeline,
+    extension: Option<Extension>,
+    /// An extension that is yet to be stored, and when that is due.
+    gathered: Option<(Extension, Time)>,
     /// `None` while the replica waits to be in sync again.
     check_at: Option<Time>,
 }
 
 impl Replica {
+    fn stored_timeline(&self) -> Timeline {
+        let mut timeline = self.timeline.clone();
+        self.extension.into_iter().for_each(|extension| timeline.extend(extension));
+        timeline
+    }
+
+    fn store(&mut self, record: Record, fx: &mut dyn Effects<Self>) {
+        self.restore(record.clone());
+        fx.persist(record);
+    }
+
     /// Returns the number of commits that a restore to `at_ms` has, unless it is refused.
     fn restore_to(&self, at_ms: u64) -> Option<u64> {
-        let (number, _) = self.timeline.state_at(&self.states, at_ms)?;
+        let (number, _) = self.stored_timeline().state_at(&self.states, at_ms)?;
         Some(self.contents[number as usize - 1])
     }
 
     fn record(&mut self, cx: Cx, fx: &mut dyn Effects<Self>) {
         let Surroundings { commits, clock_error_ms } = self.surroundings;
-        self.check_at = commits.map(|_| cx.now.after_ms(CHECK_INTERVAL_MS));
+        self.check_at = None;
         let Some(commits) = commits else { return self.recorder.on_out_of_sync() };
         let wall = WallTime(cx.wall.0.saturating_add_signed(clock_error_ms));
         let position = Position { txid: commits, checksum: commits };
         if self.recorder.needs_state(position) && self.contents.last() != Some(&commits) {
             let state = Record::State((self.states.len() as u64 + 1, wall.0), commits);
-            self.restore(state.clone());
-            fx.persist(state);
+            self.store(state, fx);
         }
+
+        let mut timeline = self.stored_timeline();
+        self.gathered.into_iter().for_each(|(extension, _)| timeline.extend(extension));
         let check = self.recorder.check(cx.now, wall, self.states.len() as u64, position);
-        self.timeline.observe(check);
-        fx.persist(Record::Timeline(self.timeline.clone()));
+        let extension = timeline.observe(check);
+        match extension {
+            Some(extension) => self.gathered = Some((extension, cx.now.after_ms(GATHER_MS))),
+            None => self.store(Record::Timeline(timeline), fx),
+        }
+
+        self.check_at = Some(next_check(cx.now, extension.is_some()));
         fx.emit_now(());
     }
 }
@@ -98,6 +123,7 @@ impl Machine for Replica {
                 self.contents.push(commits);
             }
             Record::Timeline(timeline) => self.timeline = timeline,
+            Record::Extension(extension) => self.extension = Some(extension),
         }
     }
 
@@ -110,13 +136,20 @@ impl Machine for Replica {
             Input::Command(Command::Stall(ms)) => {
                 self.check_at = self.check_at.map(|at| at.max(cx.now.after_ms(ms)));
             }
-            Input::Tick => self.record(cx, fx),
+            Input::Tick => {
+                if let Some((extension, _)) = self.gathered.take_if(|(_, due)| *due <= cx.now) {
+                    self.store(Record::Extension(extension), fx);
+                }
+                if self.check_at.is_some_and(|at| at <= cx.now) {
+                    self.record(cx, fx);
+                }
+            }
             Input::Start | Input::Link { .. } | Input::Message { .. } => {}
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.check_at
+        earliest(self.check_at, self.gathered.map(|(_, due)| due))
     }
 }
 
@@ -246,6 +279,8 @@ impl System for Restores {
             states: Vec::new(),
             contents: Vec::new(),
             timeline: Timeline::new(0),
+            extension: None,
+            gathered: None,
             check_at: None,
         }
     }

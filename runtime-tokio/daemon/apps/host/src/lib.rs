@@ -128,7 +128,7 @@ use std::time::Duration;
 use quorate_platform::is_portable;
 use quorate_platform::process::own_executable;
 use quorate_programs::{address, images};
-use quorate_replica_host::databases::NodeContext;
+use quorate_replica_host::databases::{NodeContext, Timelines};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::shared_listener::Rooms;
 use quorate_runtime_tokio::net::streams::Streams;
@@ -202,6 +202,7 @@ impl Host<'_> {
         let (paused, damage) = Default::default();
         let node_context = NodeContext {
             images: images::Images::new(node.clone(), streams.clone(), &folder),
+            timelines: Timelines::new(folder.clone()),
             node: node.clone(),
             identity,
             rooms,
@@ -210,6 +211,7 @@ impl Host<'_> {
             paused,
             damage,
             ledger: <_>::default(),
+            probes: <_>::default(),
             restore_points: <_>::default(),
             closed_history_pass: std::sync::Arc::default(),
             closed_pass: std::sync::Arc::default(),

@@ -4,10 +4,7 @@
 //! later file. A file that is deleted in between is missing for its row. Avoiding that would pause
 //! the program for every point.
 //!
-//! ```text
-//! DATA/apps/NAME/past/DB/           the history, in the format of backups
-//! DATA/apps/NAME/past/DB/timeline   the periods for which its states are valid
-//! ```
+//! The history is in `DATA/apps/NAME/past/DB/`, in the format of backups, with its [timeline](timelines).
 
 use std::future::pending;
 use std::path::{Path, PathBuf};
@@ -20,7 +17,7 @@ use quorate_core::machine::Time;
 use quorate_core::procedures::history::current_position;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::ReplicaMachine;
-use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, Check, Recorder, Timeline};
+use quorate_core::replication::timeline::Recorder;
 use quorate_database::{Folder, Gathered, Past, Retention};
 use quorate_platform::clock::boot_ns;
 use quorate_platform::fs;
@@ -38,7 +35,7 @@ use super::host::ReplicaDelegate;
 use super::job::Job;
 use super::pages::disk_space;
 use super::replica::{LocalReplica, is_listed};
-use super::{Database, DatabaseSpec, NodeContext, blocking, mark, run_job, with_kind};
+use super::{Database, DatabaseSpec, NodeContext, blocking, run_job, timelines, with_kind};
 
 /// Interval at which the history is compacted and expired states are removed.
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,20 +53,10 @@ fn reserve(disk_bytes: u64, database_bytes: u64) -> u64 {
 const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait of files for their databases. One that is out of sync must not keep them from having a history.
 const ROWS_TIMEOUT: Duration = Duration::from_secs(3);
-pub(super) const TIMELINE: &str = "timeline";
-
-/// Reads the timeline in `folder`. If there is none, all states up to `legacy` are treated as
-/// recorded by an earlier version of Quorate.
-pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline> {
-    let timeline = mark::read_json(folder, TIMELINE)?;
-    // After damage, the periods of the earlier states are unknown.
-    let legacy = || if folder.join(TIMELINE).exists() { 0 } else { legacy };
-    Ok(timeline.unwrap_or_else(|| Timeline::new(legacy())))
-}
 
 /// Returns whether the timeline refers to later states than the folder has.
 pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool> {
-    let recorded = timeline(folder.path(), 0)?;
+    let recorded = timelines::read(folder.path(), 0)?;
     // The check of each file reports one that cannot be read.
     let Ok(states) = folder.states() else { return Ok(false) };
     let mut remaining = recorded.clone();
@@ -85,10 +72,10 @@ fn repair(path: &Path, damage: &DamageReporter) -> Result<()> {
     let folder = Folder::open(path)?;
     folder.discard(&files)?;
 
-    let mut timeline = timeline(path, 0)?;
+    let mut timeline = timelines::read(path, 0)?;
     let newest = folder.states().ok().and_then(|states| states.last().copied());
     timeline.truncate(newest.unwrap_or_default());
-    mark::write_json(path, TIMELINE, &timeline)?;
+    timelines::write(path, &timeline)?;
 
     damage.repaired(last_id);
     Ok(())
@@ -96,7 +83,7 @@ fn repair(path: &Path, damage: &DamageReporter) -> Result<()> {
 
 fn open(path: &Path) -> Result<Past> {
     let past = Folder::open(path).and_then(Past::open)?;
-    mark::write_json(path, TIMELINE, &timeline(path, past.last())?)?;
+    timelines::write(path, &timelines::read(path, past.last())?)?;
     Ok(past)
 }
 
@@ -120,7 +107,8 @@ impl Database {
         if self.spec.retention.is_zero() {
             return Ok(());
         }
-        with_kind!(self.spec, Kind => Kind::record_restore_point(self).await)
+        with_kind!(self.spec, Kind => Kind::record_restore_point(self).await)?;
+        self.node_context.timelines.flush().await
     }
 }
 
@@ -193,10 +181,14 @@ impl BackgroundTasks<'_> {
 
                 let now = Time(boot_ns() / 1_000);
                 let state = past.as_ref().map_or(0, Past::last);
-                self.confirm(recorder.check(now, wall(), state, position)).await
+                let check = recorder.check(now, wall(), state, position);
+                let is_stopped = self.context.borrow().stopped;
+                self.node_context.timelines.observe(&self.spec.history_dir, check, is_stopped).await
             };
 
             let result = done.await.map_err(Arc::new);
+            let is_idle = matches!(result, Ok(true));
+            let result = result.map(drop);
             // The caller may have been cancelled.
             waiting.drain(..).for_each(|(_, reply)| drop(reply.send(result.clone())));
 
@@ -223,7 +215,7 @@ impl BackgroundTasks<'_> {
 
             let requested =
                 async { drop(requests.subscribe().wait_for(|all| all.iter().any(is_ours)).await) };
-            if timeout(Duration::from_millis(CHECK_INTERVAL_MS), requested).await.is_err() {
+            if timeout(timelines::pause(is_idle), requested).await.is_err() {
                 let referring = self.context.borrow().referring.clone();
                 record_rows(requests, &referring).await;
             }
@@ -246,21 +238,6 @@ impl BackgroundTasks<'_> {
             self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().status.exists)
         };
         current_position(cluster, &self.spec.key(), position).await
-    }
-
-    /// Adds a check to the stored timeline.
-    async fn confirm(&self, check: Check) -> Result<()> {
-        let folder = self.spec.history_dir.clone();
-        let is_stopped = self.context.borrow().stopped;
-        blocking(move || {
-            let mut timeline = timeline(&folder, 0)?;
-            timeline.observe(check);
-            if is_stopped {
-                timeline.note_stop();
-            }
-            Ok(mark::write_json(&folder, TIMELINE, &timeline)?)
-        })
-        .await
     }
 
     /// Adds the changed pages to the history as a new state.
@@ -313,7 +290,9 @@ impl BackgroundTasks<'_> {
 
         let tidied = spawn_blocking(move || {
             // The next check reports a timeline that cannot be read.
-            let Ok(timeline) = timeline(now.folder().path(), 0) else { return (Ok(()), now) };
+            let Ok(timeline) = timelines::read(now.folder().path(), 0) else {
+                return (Ok(()), now);
+            };
             let exact_ms = [timeline.exact_times_ms(), &[release_ms]].concat();
             let now_ms = wall().0;
             let tidied =

@@ -9,6 +9,7 @@
 //! A text file has one line, and a second one with its checksum.
 
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_core::replication::local::Stored;
@@ -20,6 +21,8 @@ use super::damage::is_damage;
 
 pub(super) const OWNERSHIP: &str = "ownership";
 pub(super) const CREATED: &str = "created";
+/// The length of an overwritten file is a multiple of this, in bytes.
+const PADDED_BYTES: usize = 4_096;
 
 /// The warning for commits that bypassed the commit gate.
 pub(super) const UNSYNCED_WARNING: &str = "the latest commits were replicated, but the writer did not wait for that, so it may lose \
@@ -82,6 +85,27 @@ pub(super) fn replace(folder: &Path, name: &str, contents: &str) -> io::Result<(
 pub(super) fn write_json(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     let text = serde_json::to_string(value)?;
     replace(folder, name, &format!("{text}\n{}", checksum_line(&text)))
+}
+
+/// Overwrites a file durably, but not atomically. It is padded, so that its length rarely changes.
+pub(super) fn overwrite_json(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    let mut text = serde_json::to_string(value)?;
+    let unpadded = text.len() + 1 + checksum_line("").len();
+    text.push_str(&" ".repeat(unpadded.next_multiple_of(PADDED_BYTES) - unpadded));
+    let contents = format!("{text}\n{}", checksum_line(&text));
+
+    let mut options = fs::File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let mut file = fs::open_no_follow(&options, folder.join(name))?;
+    let length = file.metadata()?.len();
+    file.write_all(contents.as_bytes())?;
+    if length == contents.len() as u64 {
+        return file.sync_data();
+    }
+
+    file.set_len(contents.len() as u64)?;
+    file.sync_all()?;
+    fs::open(folder)?.sync_all()
 }
 
 /// Reads a JSON file. Returns `None` if it is missing or damaged.

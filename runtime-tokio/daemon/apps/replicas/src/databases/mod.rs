@@ -19,7 +19,7 @@
 //! - `opening`: the checks of a replica before it is opened.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
-//! - `history`: point-in-time history; `restore` restores one of its states.
+//! - `history`: point-in-time history; `timelines`: when its states are valid; `restore` restores one of its states.
 //! - `migration`: a declared change to a stopped application's databases.
 //! - `snapshot`: a consistent copy for backups.
 //! - `volume`: the replica of an application's volumes, which has the same handle.
@@ -59,6 +59,7 @@ mod serve;
 pub mod snapshot;
 mod sqlite;
 mod staged;
+mod timelines;
 pub mod volume;
 
 use std::io;
@@ -96,8 +97,10 @@ use errors::{DatabaseError, Result};
 use host::ReplicaDelegate;
 use job::{Job, Reply};
 use pending_restore::PendingRestore;
+pub use probe::Probes;
 use replica::LocalReplica;
 pub(crate) use serve::until_closed;
+pub use timelines::Timelines;
 
 /// Evaluates `$body` with `$kind` as the [`LocalReplica`] that a [`DatabaseSpec`] describes.
 macro_rules! with_kind {
@@ -129,7 +132,9 @@ pub struct NodeContext {
     pub images: quorate_programs::images::Images,
     pub damage: DamageLog,
     pub ledger: volume::Ledger,
+    pub probes: Probes,
     pub restore_points: history::Requests,
+    pub timelines: Timelines,
     /// The scrubber's progress in the database of a stopped application.
     pub closed_pass: Arc<std::sync::Mutex<scrub::ClosedPass>>,
     pub closed_history_pass: scrub::HistoryPass,

@@ -33,7 +33,7 @@ use super::pending_restore::{
 use super::replica::LocalReplica;
 use super::volume::{Change, Import};
 use super::{
-    Database, DatabaseSpec, blocking, history, ownership, quarantine, run_job, serve, with_kind,
+    Database, DatabaseSpec, blocking, ownership, quarantine, run_job, serve, timelines, with_kind,
 };
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
@@ -87,7 +87,7 @@ impl Database {
     /// Returns the closest times before and after `at_ms` to which this node can restore.
     pub async fn kept_around(&self, at_ms: u64) -> (Option<u64>, Option<u64>) {
         let path = self.spec.history_dir.clone();
-        blocking(move || Ok(history::timeline(&path, 0)?.around(at_ms))).await.unwrap_or_default()
+        blocking(move || Ok(timelines::read(&path, 0)?.around(at_ms))).await.unwrap_or_default()
     }
 
     /// Requests a restore: prepares the new database, which replaces the current one when the
@@ -332,7 +332,7 @@ impl Drop for Paused {
 /// Returns the number and time of the state that the database was in at `at_ms`, if this node has
 /// recorded it.
 pub(super) fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>> {
-    let mut timeline = history::timeline(folder, u64::MAX)?;
+    let mut timeline = timelines::read(folder, u64::MAX)?;
     let folder = Folder::beside_its_writer(folder);
     let states = folder.states()?;
 

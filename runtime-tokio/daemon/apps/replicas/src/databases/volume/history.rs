@@ -6,7 +6,7 @@ use quorate_core::apps::definition::history::Tiers;
 use quorate_core::apps::record::Synced;
 use quorate_core::apps::values::Id;
 use quorate_core::machine::Time;
-use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, State};
+use quorate_core::replication::timeline::State;
 use quorate_platform::clock::boot_ns;
 use quorate_platform::fs;
 use quorate_runtime_tokio::host::wall;
@@ -19,7 +19,7 @@ use tracing::warn;
 
 use super::{OpenVolume, Result, VolumeError, blocking, failed, lock};
 use crate::databases::replica::is_listed;
-use crate::databases::{history, mark};
+use crate::databases::{history, timelines};
 
 /// Interval at which the history is trimmed while the disk has space.
 const MAINTAIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,22 +84,23 @@ impl OpenVolume {
         let mut is_paired = false;
         loop {
             // A row may refer to a file that is still in the page cache.
-            let recorded =
-                if is_paired { self.record_point_now().await } else { self.record_point().await };
-            let pause = match &recorded {
-                Err(VolumeError::NotInSync) => IN_SYNC_POLL,
-                _ => Duration::from_millis(CHECK_INTERVAL_MS),
+            let synced = if is_paired { self.sync_if_mounted().await } else { Ok(()) };
+            let recorded = match synced {
+                Ok(()) => self.check().await,
+                Err(error) => Err(error),
             };
+            let is_in_sync = !matches!(recorded, Err(VolumeError::NotInSync));
+            let is_idle = matches!(recorded, Ok(true));
 
-            let why = recorded.err().filter(|_| pause != IN_SYNC_POLL).map(|it| it.to_string());
+            let why = recorded.err().filter(|_| is_in_sync).map(|it| it.to_string());
             if let Some(why) = why.as_ref().filter(|why| **why != last_error) {
                 warn!(app = %self.spec.app, why, "cannot record the volumes' history");
             }
             last_error = why.unwrap_or_default();
 
-            sleep(pause).await;
+            sleep(if is_in_sync { timelines::pause(is_idle) } else { IN_SYNC_POLL }).await;
             let referring = self.context.borrow().referring.clone();
-            is_paired = pause != IN_SYNC_POLL && !referring.is_empty();
+            is_paired = is_in_sync && !referring.is_empty();
             if is_paired {
                 history::record_rows(&self.node_context.restore_points, &referring).await;
             }
@@ -130,6 +131,11 @@ impl OpenVolume {
     }
 
     pub(super) async fn record_point(&self) -> Result<()> {
+        self.check().await.map(drop)
+    }
+
+    /// Records a restore point, and returns whether the replica has been idle since the last.
+    async fn check(&self) -> Result<bool> {
         let mut recorder = self.recorder.lock().await;
         let me = self.node_context.node.id();
         let is_member = move |replica: &quorate_volume::Replica| is_listed(replica.machine(), me);
@@ -145,14 +151,8 @@ impl OpenVolume {
         let check = recorder.check(Time(boot_ns() / 1_000), wall(), point.number, position);
 
         let folder = self.spec.history_dir.clone();
-        blocking(move || {
-            fs::create_dir_all(&folder).map_err(failed("create", &folder))?;
-            let mut timeline = history::timeline(&folder, 0)?;
-            timeline.observe(check);
-            mark::write_json(&folder, history::TIMELINE, &timeline)
-                .map_err(failed("write to", &folder))
-        })
-        .await
+        blocking(move || fs::create_dir_all(&folder).map_err(failed("create", &folder))).await?;
+        Ok(self.node_context.timelines.observe(&self.spec.history_dir, check, false).await?)
     }
 
     /// Returns the restore point for a time, or else the time of the earliest one.
@@ -165,7 +165,7 @@ impl OpenVolume {
         };
         let states = self.call_store(move |store, _| Ok(points(store))).await?;
         let folder = self.spec.history_dir.clone();
-        let timeline = blocking(move || Ok(history::timeline(&folder, 0)?)).await?;
+        let timeline = blocking(move || Ok(timelines::read(&folder, 0)?)).await?;
         // The interval's first point may be gone, and a later one must not stand for its time.
         let found = timeline.state_at(&states, at_ms).filter(|(_, taken_ms)| *taken_ms <= at_ms);
         Ok(found.ok_or(states.first().map(|(_, taken_ms)| *taken_ms)))
