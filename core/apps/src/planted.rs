@@ -8,6 +8,8 @@ quorate_machine::bugs! {
     last_capture_has_a_timeout in supervisor: "a planned stop abandons the files that are not replicated within `stop_within`"
     waiting_counts_against_stop_within in supervisor: "a program is killed during its final save, because its fsyncs have waited for the replicas"
     unsaved_data_is_handed_over in supervisor: "a node releases the lock although the replication of the program's last files has failed"
+    starts_are_not_paced in supervisor: "a busy node starts all its programs at once, which costs it their leases again and again"
+    the_quickest_node_takes_everything in supervisor: "after a power cut, the nodes that return first take the applications of the others"
     addresses_outlive_their_lease in applications: "a virtual IP's lifetime runs to the end of the lease, so a kernel that is a second late \
          removes it after the lease"
     lapsed_leases_hold_addresses in applications: "a node that was paused assigns its virtual IP again although its lease has expired"

@@ -426,6 +426,7 @@ impl Application {
                 has_overtime: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
                     && self.stops.is_recorded(io.me())
                     && stop_extension::is_honoured(shared.view, io.app, io.me()),
+                awaits_turn: shared.awaits_turn,
                 awaited_stop: AwaitedStop::of(shared.view, io.app, io.me()),
             };
             news = election.poll(io, conditions, &mut self.departures);

@@ -44,6 +44,8 @@ pub(crate) struct Conditions {
     pub(crate) zone_lease: Option<Time>,
     /// Whether this node's program is stopping, and any successor would wait for that.
     pub(crate) has_overtime: bool,
+    /// Whether the program has yet to get its turn to start, and so needs no time to stop.
+    pub(crate) awaits_turn: bool,
     pub(crate) awaited_stop: Option<AwaitedStop>,
 }
 
@@ -311,7 +313,7 @@ impl Election {
 
         let is_zone_ending = zone_lease.is_some_and(|zone| io.reached(before(zone, ZONE_GRACE_MS)));
         let is_ending = loss.is_some() || is_zone_ending || self.is_yielding;
-        if !is_ending && !io.reached(before(until, parting_ms)) {
+        if !is_ending && (conditions.awaits_turn || !io.reached(before(until, parting_ms))) {
             return None;
         }
 

@@ -45,6 +45,8 @@ pub(crate) struct Shared<'a> {
     pub(crate) replicates: bool,
     pub(crate) is_placer: bool,
     pub(crate) is_stopping: bool,
+    /// Whether the application that is being polled waits for its turn to start.
+    pub(crate) awaits_turn: bool,
 }
 
 impl Io<'_> {

@@ -16,8 +16,8 @@ use quorate_apps::values::Name;
 use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, WatchEnd, WatchUpdate};
 use quorate_cluster::registry::{Change, Item, Target};
-use quorate_machine::Time;
 use quorate_machine::sorted::SortedMap;
+use quorate_machine::{NodeId, Time};
 use quorate_replication::Registered;
 
 use crate::RETRY_MS;
@@ -42,6 +42,9 @@ pub(crate) struct Mirror {
     token: Option<u64>,
     pub(crate) is_loaded: bool,
     pub(crate) sets: InSyncSets,
+    me: NodeId,
+    /// The lease under which the mirror last showed this node as up.
+    pub(crate) own_lease: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,9 +55,16 @@ enum Phase {
 }
 
 impl Mirror {
-    pub(crate) fn new() -> Mirror {
+    pub(crate) fn new(me: NodeId) -> Mirror {
         let phase = Phase::Waiting(Time::ZERO);
-        Mirror { phase, token: None, is_loaded: false, sets: InSyncSets::new() }
+        Mirror {
+            phase,
+            token: None,
+            is_loaded: false,
+            sets: InSyncSets::new(),
+            me,
+            own_lease: None,
+        }
     }
 
     /// Handles a change of the cluster. A node that was removed from it may receive neither further
@@ -155,6 +165,7 @@ impl Mirror {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));
             }
+            Some(Key::Up(node)) if node == self.me => self.own_lease = item.and_then(|it| it.lease),
             None if !is_for_agent => return None,
             _ => {}
         }

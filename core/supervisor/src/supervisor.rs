@@ -78,6 +78,16 @@ pub struct Supervisor {
     is_forced: bool,
     /// When the last successful renewal or report is too old to show that there is a quorum.
     trusts_view_until: Time,
+    startup: Startup,
+}
+
+/// How far the view has come since the node started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Startup {
+    Loading,
+    /// The node has found applications in its copy of the registry, which may be outdated.
+    Returning,
+    Done,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +142,7 @@ impl Supervisor {
             config,
             agent: Agent::default(),
             port: Port::new(me, 0),
-            mirror: Mirror::new(),
+            mirror: Mirror::new(me),
             placer: Placer::new(PRESENCE_TTL_MS),
             presence: Session::new(PRESENCE_TTL_MS),
             publications: Vec::new(),
@@ -147,6 +157,7 @@ impl Supervisor {
             shutdown: None,
             is_forced: false,
             trusts_view_until: Time::ZERO,
+            startup: Startup::Loading,
         }
     }
 
@@ -196,6 +207,7 @@ impl Supervisor {
             replicates: self.config.replicates,
             is_placer: self.agent.is_placer(),
             is_stopping: self.shutdown.is_some(),
+            awaits_turn: self.agent.awaits_turn(name),
         };
 
         let wall_ms = step.cx.wall.0;
@@ -244,6 +256,16 @@ impl Supervisor {
             });
         });
         step.events.extend(self.port.take_calls().into_iter().map(Event::Call));
+
+        let answered = self.presence.take_answered();
+        step.to_agent.extend(answered.map(|sent| agent::Command::Answered { sent }));
+
+        // The view is current once it has a write of this process.
+        let is_current = self.presence.lease().is_some_and(|it| self.mirror.own_lease == Some(it));
+        if is_current && self.startup == Startup::Returning {
+            self.startup = Startup::Done;
+            step.to_agent.push_back(agent::Command::Returned { presence_ttl_ms: PRESENCE_TTL_MS });
+        }
     }
 
     fn publish(&mut self, key: String, mut value: Option<Vec<u8>>) {
@@ -337,9 +359,15 @@ impl Supervisor {
 
         let mut events = Events::<Agent>::default();
         let was_placer = self.agent.is_placer();
+        let is_load =
+            self.mirror.is_loaded && matches!(input, Input::Command(agent::Command::Loaded(_)));
         self.agent.handle(step.cx, input, &mut events);
         if was_placer != self.agent.is_placer() {
             changed = Changed::All;
+        }
+        if is_load && self.startup == Startup::Loading {
+            let has_apps = self.view().apps().next().is_some();
+            self.startup = if has_apps { Startup::Returning } else { Startup::Done };
         }
 
         // The applications see the new view before they get the events that follow from it.

@@ -8,6 +8,7 @@
 //!   deployment does no needless work.
 //! - The other modules have the drills. A seed selects one, and draws its sizes and delays.
 
+mod crowds;
 mod disks;
 mod failovers;
 mod followers;
@@ -28,7 +29,7 @@ use quorate_sim::{Plan, Rng, scenarios};
 use crate::fuzz::{Case, Check, Functions, repeated};
 use world::{Checked, World};
 
-pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "supervisors", Functions;
+pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "supervisors", Functions;
     supervisor_disks "the disk of a primary or a standby hangs, is slow or is full, or its links fail" [];
     supervisor_replicas "replicas fail, are lost, migrated, restored, drained, added and removed" [];
     supervisor_stops "leases end, and programs are moved and nodes shut down while their last commits are slow" [];
@@ -39,6 +40,7 @@ pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "supervisors", Functions
     supervisor_followers "a standby zone's nodes and files fail, and its primary zone shuts down" [];
     supervisor_services "zones share services, and answer requests that are wrong or too many" [];
     supervisor_machines "standbys lack what the program needs, and containers are stopped and kept" [];
+    supervisor_crowds "many singletons start together, on busy machines and after a power cut" [];
 };
 
 /// Lists drills as checks.
@@ -97,4 +99,8 @@ fn supervisor_services(seed: u64) -> (Functions, Plan<Case>) {
 
 fn supervisor_machines(seed: u64) -> (Functions, Plan<Case>) {
     one_of(seed, machines::DRILLS)
+}
+
+fn supervisor_crowds(seed: u64) -> (Functions, Plan<Case>) {
+    one_of(seed, crowds::DRILLS)
 }

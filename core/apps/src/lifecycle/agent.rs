@@ -24,6 +24,8 @@ use crate::activation::Step;
 use crate::activation::stop::Progress;
 use crate::definition::Definition;
 use crate::definition::hooks::{HookRunner, Invocation};
+use crate::lifecycle::gathering::Gathering;
+use crate::lifecycle::starts::Starts;
 use crate::placement::plan_at;
 use crate::placement::rate_limit::Pace;
 use crate::record::stop::Stop;
@@ -177,6 +179,16 @@ pub enum Command {
         /// The status of each service that has a container.
         services: Vec<crate::stack::health::Status>,
     },
+    /// The cluster has answered a write or a renewal, which shows how busy the machines are.
+    Answered {
+        /// When the request was sent.
+        sent: Time,
+    },
+    /// The node has restarted, and its view is current for the first time.
+    Returned {
+        /// How long a node's reports outlast it, in milliseconds.
+        presence_ttl_ms: u64,
+    },
 }
 
 /// A request from the agent to its host.
@@ -294,6 +306,8 @@ pub struct Agent {
     takes_part: bool,
     stopping: bool,
     placing: Option<PlacerState>,
+    starts: Starts,
+    gathering: Gathering,
 }
 
 #[derive(Clone, Debug)]
@@ -304,19 +318,19 @@ struct PlacerState {
     pending_tables: Option<BTreeMap<Name, Option<Table>>>,
     /// Whether anything has changed since the last plan.
     needs_plan: bool,
-    /// When the next maintenance window opens that a move is waiting for.
-    window_opens_at: Option<Time>,
+    /// When the next wait ends, for a maintenance window or for a missing node.
+    replan_at: Option<Time>,
 }
 
 impl PlacerState {
     fn new(token: u64, now: Time) -> PlacerState {
         let pace = Pace::begin(now);
-        PlacerState { token, pace, pending_tables: None, needs_plan: true, window_opens_at: None }
+        PlacerState { token, pace, pending_tables: None, needs_plan: true, replan_at: None }
     }
 
     /// Returns the next time at which more moves may be allowed.
     fn deadline(&self) -> Option<Time> {
-        earliest(self.pace.deadline(), self.window_opens_at)
+        earliest(self.pace.deadline(), self.replan_at)
     }
 }
 
@@ -339,6 +353,12 @@ impl Agent {
         self.instances.is_empty()
     }
 
+    /// Returns whether this node holds an application's lock, and waits for its turn to start the program.
+    #[must_use]
+    pub fn awaits_turn(&self, name: &Name) -> bool {
+        self.instances.get(name).is_some_and(|it| it.awaits_turn)
+    }
+
     fn apply_entries(&mut self, now: Time, entries: Vec<Entry>) {
         let mut disturbed = false;
         for (key, value) in entries {
@@ -356,18 +376,20 @@ impl Agent {
         self.view_changed = true;
     }
 
+    fn load(&mut self, now: Time, entries: Vec<Entry>) {
+        let mut old_view = core::mem::take(&mut self.view);
+        bug!(reloaded_views_keep_what_is_gone => self.view = old_view.clone());
+        self.apply_entries(now, entries);
+
+        // If a newer version wrote a definition that cannot be decoded, retain the previous one.
+        old_view.apps.retain(|name, _| self.view.is_unread(name));
+        self.view.apps.append(&mut old_view.apps);
+    }
+
     fn on_command(&mut self, cx: Cx, command: Command, out: &mut VecDeque<Event>) {
         let now = cx.now;
         match command {
-            Command::Loaded(entries) => {
-                let mut old_view = core::mem::take(&mut self.view);
-                bug!(reloaded_views_keep_what_is_gone => self.view = old_view.clone());
-                self.apply_entries(now, entries);
-                // If a newer version wrote a definition that cannot be decoded, retain the previous
-                // one.
-                old_view.apps.retain(|name, _| self.view.is_unread(name));
-                self.view.apps.append(&mut old_view.apps);
-            }
+            Command::Loaded(entries) => self.load(now, entries),
             Command::Changed(entries) => self.apply_entries(now, entries),
             Command::Placer(token) => {
                 let same = self.placing.as_ref().map(|placing| placing.token) == token;
@@ -421,6 +443,10 @@ impl Agent {
             Command::Services { app, run, services } => {
                 self.with_instance(cx, &app, out, |it, _| it.on_services(run, services));
             }
+            Command::Answered { sent } => self.starts.on_answer(sent, now),
+            Command::Returned { presence_ttl_ms } => {
+                self.gathering = Gathering::begin(&self.view, now, presence_ttl_ms);
+            }
             Command::Stop => self.stopping = true,
             Command::ForceStop => {
                 self.stopping = true;
@@ -452,9 +478,13 @@ impl Agent {
         out: &mut VecDeque<Event>,
         act: impl FnOnce(&mut Instance, &mut InstanceContext<'_>),
     ) {
-        let (view, stopping) = (&self.view, self.stopping);
+        let (view, stopping, gathering) = (&self.view, self.stopping, &self.gathering);
         if let Some(instance) = self.instances.get_mut(name) {
-            act(instance, &mut InstanceContext { cx, view, name, stopping, out });
+            let starts = &mut self.starts;
+            act(
+                instance,
+                &mut InstanceContext { cx, view, name, stopping, gathering, starts, out },
+            );
         }
     }
 
@@ -476,9 +506,24 @@ impl Agent {
             self.paused_hooks.retain(|name, _| self.view.apps.contains_key(name));
         }
 
-        let (view, stopping) = (&self.view, self.stopping);
+        if self.gathering.update(&self.view, cx.now)
+            && let Some(placing) = &mut self.placing
+        {
+            placing.needs_plan = true;
+        }
+
+        let (view, stopping, gathering) = (&self.view, self.stopping, &self.gathering);
         self.instances.retain(|name, instance| {
-            instance.reconcile(&mut InstanceContext { cx, view, name, stopping, out: &mut *out });
+            let (starts, out) = (&mut self.starts, &mut *out);
+            instance.reconcile(&mut InstanceContext {
+                cx,
+                view,
+                name,
+                stopping,
+                gathering,
+                starts,
+                out,
+            });
             if instance.is_finished() && view.app(name).is_some_and(|app| app.stopped) {
                 self.paused_hooks.insert(name.clone(), core::mem::take(&mut instance.hooks));
             }
@@ -518,12 +563,18 @@ impl Agent {
 
         placing.needs_plan = false;
         let allowance = placing.pace.allowance(now);
-        let plan = plan_at(&self.view, allowance, cx.wall);
+        let mut plan = plan_at(&self.view, allowance, cx.wall);
 
         let opens_ms = plan.opens_ms;
         bug!(far_windows_set_no_timer => let opens_ms = opens_ms.filter(|ms| *ms <= WINDOW_MS));
         // Cap the wait, because the wall clock may be adjusted in the meantime.
-        placing.window_opens_at = opens_ms.map(|ms| now.after_ms(ms.min(WINDOW_MS)));
+        placing.replan_at = opens_ms.map(|ms| now.after_ms(ms.min(WINDOW_MS)));
+
+        plan.tables.retain(|name, _| {
+            let kept_until = self.gathering.keeps_table(&self.view, name, now);
+            placing.replan_at = earliest(placing.replan_at, kept_until);
+            kept_until.is_none()
+        });
 
         placing.pace.planned(&plan);
         if !plan.tables.is_empty() {
@@ -566,6 +617,9 @@ impl Machine for Agent {
             .as_ref()
             .filter(|placing| placing.pending_tables.is_none() && !self.stopping);
         let pace = placing.and_then(PlacerState::deadline);
-        self.instances.values().fold(pace, |first, one| earliest(first, one.deadline()))
+        let turn =
+            self.starts.next_turn().filter(|_| self.instances.values().any(|it| it.awaits_turn));
+        let first = earliest(earliest(pace, turn), self.gathering.deadline());
+        self.instances.values().fold(first, |first, one| earliest(first, one.deadline()))
     }
 }

@@ -5,7 +5,7 @@ use quorate_machine::Time;
 
 use super::is_gone;
 use super::port::{Port, TIMEOUT_MS};
-use crate::cluster::{Error, Guard, Loss, Read, Request, WatchUpdate};
+use crate::cluster::{Error, Guard, Loss, Read, Request, WatchUpdate, renewal_due};
 use crate::registry::{Change, Command, Holder, Query, Refusal, Reply, Target};
 
 /// Delay before a failed renewal is retried, and between polls of a lock that cannot be watched, in
@@ -281,9 +281,8 @@ impl Candidate {
     fn poll_renewal(&mut self, port: &mut Port) -> Option<Renewed> {
         match self.renewal {
             Renewal::NotBefore(at) => {
-                // A holder that is far from the leader asks earlier, so that the answer is in time.
-                let interval_ms = (self.campaign.ttl_ms / 3).saturating_sub(self.latency_ms);
-                if port.reached(at.max(self.sent.after_ms(interval_ms))) {
+                let due = renewal_due(self.sent, self.campaign.ttl_ms, self.latency_ms);
+                if port.reached(at.max(due)) {
                     self.renew(port);
                 }
                 None

@@ -7,7 +7,7 @@ use quorate_machine::Time;
 use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::port::{Port, TIMEOUT_MS};
-use crate::cluster::{Error, Request};
+use crate::cluster::{Error, Request, renewal_due};
 use crate::registry::{Command, MAX_OPS, Op, Refusal, Reply};
 
 /// Delay before a failed request is retried, in milliseconds.
@@ -28,14 +28,17 @@ pub struct Session {
     renew_at: Time,
     /// The ticket of the renewal in flight, and when it was sent.
     renewal: Option<(u64, Time)>,
-    pending: Option<(u64, Pending)>,
+    /// The ticket of the write in flight, when it was sent, and what it is.
+    pending: Option<(u64, Time, Pending)>,
     retry_at: Time,
+    /// When the last successful request was sent, until the owner takes that.
+    answered: Option<Time>,
 }
 
 /// The write in flight.
 #[derive(Clone, Debug)]
 enum Pending {
-    Grant { sent: Time },
+    Grant,
     Keys(Vec<String>),
     Revoke,
 }
@@ -53,6 +56,7 @@ impl Session {
             renewal: None,
             pending: None,
             retry_at: Time::ZERO,
+            answered: None,
         }
     }
 
@@ -76,7 +80,7 @@ impl Session {
     /// Returns whether the registry has acknowledged the current value or absence of `key`.
     #[must_use]
     pub fn is_written(&self, key: &str) -> bool {
-        let is_pending = matches!(&self.pending, Some((_, Pending::Keys(keys))) if keys.iter().any(|it| it == key));
+        let is_pending = matches!(&self.pending, Some((_, _, Pending::Keys(keys))) if keys.iter().any(|it| it == key));
         !is_pending && !self.dirty.contains(key)
     }
 
@@ -86,10 +90,21 @@ impl Session {
         self.wanted.is_empty() && self.lease.is_none() && self.pending.is_none()
     }
 
+    /// Returns the lease to which the keys are attached.
+    #[must_use]
+    pub fn lease(&self) -> Option<u64> {
+        self.lease
+    }
+
+    /// If a request has succeeded since the last call, returns when it was sent.
+    pub fn take_answered(&mut self) -> Option<Time> {
+        self.answered.take()
+    }
+
     /// Takes the session's responses and makes its next calls.
     pub fn poll(&mut self, port: &mut Port) {
         self.poll_renewal(port);
-        if let Some((ticket, _)) = self.pending {
+        if let Some((ticket, ..)) = self.pending {
             let Some(answer) = port.answer(ticket) else { return };
             self.on_answer(port.now(), answer);
         }
@@ -99,14 +114,14 @@ impl Session {
         let must_revoke = self.lease.is_some() && self.wanted.is_empty();
         if (must_revoke || !self.dirty.is_empty()) && port.reached(self.retry_at) {
             let (command, pending) = self.next_write(port);
-            self.pending = Some((port.change(command), pending));
+            self.pending = Some((port.change(command), port.now(), pending));
         }
     }
 
     fn next_write(&mut self, port: &Port) -> (Command, Pending) {
         let Some(lease) = self.lease else {
             let grant = Command::Grant { ttl_ms: self.ttl_ms, node: port.me() };
-            return (grant, Pending::Grant { sent: port.now() });
+            return (grant, Pending::Grant);
         };
         if self.wanted.is_empty() {
             return (Command::Revoke { lease }, Pending::Revoke);
@@ -129,10 +144,14 @@ impl Session {
     }
 
     fn on_answer(&mut self, now: Time, answer: Result<Reply, Error>) {
-        let (_, pending) = self.pending.take().expect("a write was in flight");
+        let (_, sent, pending) = self.pending.take().expect("a write was in flight");
+        if answer.is_ok() {
+            self.answered = Some(sent);
+        }
+
         match (pending, answer) {
-            (Pending::Grant { sent }, Ok(Reply::Granted { lease, .. })) => {
-                (self.lease, self.renew_at) = (Some(lease), sent.after_ms(self.ttl_ms / 3));
+            (Pending::Grant, Ok(Reply::Granted { lease, .. })) => {
+                (self.lease, self.renew_at) = (Some(lease), renewal_due(sent, self.ttl_ms, 0));
             }
             (Pending::Keys(_), Ok(_)) => {}
             (Pending::Revoke, Ok(_)) | (_, Err(Error::Refused(Refusal::UnknownLease))) => {
@@ -161,7 +180,10 @@ impl Session {
                 let Some(answer) = port.answer(ticket) else { return };
                 self.renewal = None;
                 match answer {
-                    Ok(_) => self.renew_at = sent.after_ms(self.ttl_ms / 3),
+                    Ok(_) => {
+                        self.renew_at = renewal_due(sent, self.ttl_ms, 0);
+                        self.answered = Some(sent);
+                    }
                     Err(Error::Refused(Refusal::UnknownLease)) => self.on_lease_ended(),
                     Err(_) => self.renew_at = port.now().after_ms(RETRY_MS),
                 }

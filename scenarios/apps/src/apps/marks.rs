@@ -76,6 +76,8 @@ quorate_sim::marks! {
         Command::Stopping { .. } => "stop reported",
         // Tests with real processes cover this.
         Command::ForceStop => "shutdown forced",
+        Command::Answered { .. } => "cluster answered",
+        Command::Returned { .. } => "node returned",
         // `app_ill` covers this.
         Command::Asked { .. } => "health check result received",
         Command::Checked { .. } => "named check result received",

@@ -18,7 +18,9 @@ use crate::definition::hooks::HookRunner;
 use crate::definition::release::Releases;
 use crate::definition::{Database, Definition};
 use crate::lifecycle::desired_state::{Duty, Now, duty, failed_on, is_complete_before, is_proven};
+use crate::lifecycle::gathering::Gathering;
 use crate::lifecycle::health::Health;
+use crate::lifecycle::starts::Starts;
 use crate::record::{App, Report, State, View};
 use crate::ring::Ring;
 use crate::service::checks::Monitor;
@@ -51,6 +53,10 @@ pub(crate) struct Instance {
     known_databases: BTreeMap<Name, Database>,
     /// Until when this standby leaves the lock to which primary, after the databases have changed.
     defers_until: Option<(Time, quorate_machine::NodeId)>,
+    /// Whether this standby has passed the lock on, and stays out of its queue while the nodes gather.
+    awaits_first: bool,
+    /// Whether only the pace of this node's starts keeps the program from starting.
+    pub(super) awaits_turn: bool,
     /// The build number that the instance is starting or last started.
     build: u64,
     definition: Arc<Definition>,
@@ -114,6 +120,8 @@ pub(crate) struct InstanceContext<'a> {
     pub(crate) name: &'a Name,
     /// Whether the node is shutting down.
     pub(crate) stopping: bool,
+    pub(crate) gathering: &'a Gathering,
+    pub(crate) starts: &'a mut Starts,
     pub(crate) out: &'a mut VecDeque<Event>,
 }
 
@@ -126,6 +134,8 @@ impl Instance {
             campaign_mode: definition.mode,
             known_databases: definition.database.clone(),
             defers_until: None,
+            awaits_first: false,
+            awaits_turn: false,
             build: 0,
             definition: Arc::new(definition.clone()),
             is_spare: false,
@@ -210,6 +220,9 @@ impl Instance {
         self.most_up = self.most_up.max(here.view.up.len());
         self.probation.take_if(|until| *until <= now);
         self.failure_expires.take_if(|at| *at <= now);
+        self.awaits_turn = false;
+        self.awaits_first =
+            self.awaits_first && here.gathering.defers(here.view, here.name, here.cx.me);
 
         let latest = here.view.app(here.name).map(|app| app.build);
         self.defers_until.take_if(|(until, primary)| {

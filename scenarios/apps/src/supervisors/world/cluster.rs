@@ -25,6 +25,10 @@ pub(in crate::supervisors) struct Site {
     /// Since when the cluster has had no quorum. Its leases do not age meanwhile.
     leaderless_since: Option<Time>,
     leaderless_us: u64,
+    /// The machines execute no request before this time, because they have other work.
+    pub(in crate::supervisors) busy_until: Time,
+    /// How much of that work each start of a program is, in milliseconds.
+    pub(in crate::supervisors) start_cost_ms: u64,
 }
 
 impl Site {
@@ -155,7 +159,7 @@ impl World {
     }
 
     fn apply(&mut self, zone: usize, act: Act) -> Result<Reply, Refusal> {
-        let Site { registry, view, leaderless_since, leaderless_us } = &mut self.sites[zone];
+        let Site { registry, view, leaderless_since, leaderless_us, .. } = &mut self.sites[zone];
         let at_ms = (leaderless_since.unwrap_or(self.now).0 - *leaderless_us) / 1_000;
         let from = registry.revision() + 1;
         let proposal = Proposal { at_ms, origin: Origin::default(), act };
@@ -220,7 +224,9 @@ impl World {
                 }
                 let until = self.now.after_ms(request.timeout_ms);
                 let request = ClientRequest { ticket: base | request.ticket, ..request };
-                self.schedule(latency_ms, node, Action::Execute(Some((request, until))));
+                let free_at = self.sites[self.nodes[node].zone].busy_until.max(self.now);
+                let execute = Action::Execute(Some((request, until)));
+                self.schedule_at(free_at.after_ms(latency_ms), node, execute);
             }
             Call::Watch { watch, .. } if host.membership.is_removed => {
                 self.deliver(node, watch, WatchUpdate::Ended(WatchEnd::NoData));

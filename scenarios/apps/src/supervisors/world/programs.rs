@@ -128,6 +128,9 @@ impl World {
         if definition.env.contains_key(BROKEN) {
             self.schedule(100, node, Action::Exit(app.clone(), run, "crashed"));
         }
+        let site = &mut self.sites[self.nodes[node].zone];
+        site.busy_until = site.busy_until.max(self.now).after_ms(site.start_cost_ms);
+
         let programs = &mut self.nodes[node].programs;
         programs.starts += 1;
         let program = Program { run, definition, stopped_by: None, has_lock };
@@ -139,14 +142,14 @@ impl World {
         let host = &self.nodes[node];
         let site = &self.sites[host.zone];
         let is_rival = |other: &Node| {
-            other.programs.running.get(&self.app).is_some_and(|it| it.has_lock)
+            other.programs.running.get(&definition.name).is_some_and(|it| it.has_lock)
                 && (other.zone == host.zone || !self.ledger.may_overlap)
         };
         let mut databases = definition.database.keys();
         let is_complete =
             |database: &Name| self.ledger.is_complete(database, host.disk.head(database), u64::MAX);
         let is_attached = |database| host.replicas.get(database).is_some_and(|it| it.is_attached);
-        let deadline = host.programs.deadlines.get(&self.app);
+        let deadline = host.programs.deadlines.get(&definition.name);
         let promises = [
             (!self.nodes.iter().any(is_rival), "at most one program runs"),
             (deadline.is_some_and(|at| self.now < *at), "a singleton starts under its lease"),

@@ -106,7 +106,12 @@ impl Instance {
             return None;
         } else if self.health.until().is_some() {
             State::Pausing
-        } else if self.defers_until.is_some() {
+        } else if self.awaits_turn {
+            if why.is_empty() {
+                why = "waiting for its turn, while its node starts other applications".into();
+            }
+            State::Starting
+        } else if self.defers_until.is_some() || self.awaits_first {
             State::StandingBy
         } else if let LockState::Behind { .. } = self.lock {
             why = "its database replica is not caught up, so it cannot take over".into();

@@ -73,19 +73,13 @@ impl Instance {
                 self.passed_on = Some(here.cx.now);
                 return self.leave(here);
             }
-            LockState::Holder { token } => token,
-            LockState::Aside => {
-                self.lock = LockState::Candidate { priority, queued: false };
-                self.campaign_mode = app.definition.mode;
-
-                let name = match app.definition.mode {
-                    Mode::Ring => Key::Ring(here.name.clone(), RingKey::Seat(here.cx.me)),
-                    Mode::Singleton | Mode::Pool => Key::App(here.name.clone()),
-                };
-                let app = here.name.clone();
-                let ttl_ms = self.ttl_ms(here);
-                return here.out.push_back(Event::Campaign { app, name, priority, ttl_ms });
+            LockState::Holder { .. } if here.gathering.defers(here.view, here.name, here.cx.me) => {
+                self.awaits_first = true;
+                return self.leave(here);
             }
+            LockState::Holder { token } => token,
+            LockState::Aside if self.awaits_first => return,
+            LockState::Aside => return self.campaign(app.definition.mode, priority, here),
             LockState::Candidate { priority: current, .. }
             | LockState::Behind { priority: current }
                 if current == priority =>
@@ -101,7 +95,24 @@ impl Instance {
         if self.health.until().is_some() || waits_for(here.view, app).is_some() {
             return;
         }
-        self.activate(definition, token, here);
+        // A program without a lease has none to lose, and must start even without a quorum.
+        self.awaits_turn = self.lock != LockState::Aside && !here.starts.take_turn(here.cx.now);
+        if !self.awaits_turn {
+            self.activate(definition, token, here);
+        }
+    }
+
+    fn campaign(&mut self, mode: Mode, priority: u8, here: &mut InstanceContext<'_>) {
+        self.lock = LockState::Candidate { priority, queued: false };
+        self.campaign_mode = mode;
+
+        let name = match mode {
+            Mode::Ring => Key::Ring(here.name.clone(), RingKey::Seat(here.cx.me)),
+            Mode::Singleton | Mode::Pool => Key::App(here.name.clone()),
+        };
+        let app = here.name.clone();
+        let ttl_ms = self.ttl_ms(here);
+        here.out.push_back(Event::Campaign { app, name, priority, ttl_ms });
     }
 
     fn activate(&mut self, definition: &Definition, token: u64, here: &mut InstanceContext<'_>) {
