@@ -89,7 +89,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is almost full"
-          description: "A node whose disk is full stops. Free space, or prune history with `quorate store prune`."
+          description: "A node whose disk is full refuses new data, and stops once its reserve is used up. Free space, or prune history with `quorate store prune`."
 
       - alert: QuorateDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_disk_sync_duration_seconds_bucket[5m]))) > 0.25

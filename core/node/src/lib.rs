@@ -25,6 +25,7 @@
 //!   own.
 //! - `data_dir`: what is distrusted in a copied directory. `rebuild`: what is kept of a damaged log.
 //!   `fence`: when an operator or a mobile client may lift the write fence.
+//! - `reserve`: the disk space that is set aside for the node's own logs.
 //! - [`secondary`]: whether the node may create, open or write a secondary store.
 //! - `sampling`: replacing "all members" with a sample in meshes of thousands.
 //! - `log`: persisting records and deleting obsolete ones. `reads`: reading entry bodies, which the
@@ -75,6 +76,8 @@ mod providing;
 mod reads;
 #[doc(hidden)]
 pub mod rebuild;
+#[doc(hidden)]
+pub mod reserve;
 mod restore;
 mod retained_lists;
 mod sampling;

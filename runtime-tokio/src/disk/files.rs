@@ -62,6 +62,33 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(free_bytes)
 }
 
+/// Returns whether a write has failed for lack of space.
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Allocates the blocks for a part of `file`, without changing its length or its contents. Returns whether
+/// the file system can do that.
+#[cfg(target_os = "linux")]
+pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<bool> {
+    use nix::fcntl::{FallocateFlags, fallocate};
+    let (Ok(start), Ok(length)) = (range.start.try_into(), (range.end - range.start).try_into())
+    else {
+        return Ok(false);
+    };
+    match fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, start, length).map_err(Into::into) {
+        Err(error) if is_disk_full(&error) => Err(error),
+        // File systems and sandboxes refuse it in many ways, and a failing disk fails the write too.
+        allocated => Ok(allocated.is_ok()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+#[allow(clippy::unnecessary_wraps, reason = "the Linux variant can fail")]
+pub(crate) fn allocate(_: &File, _: Range<u64>) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// Returns an identifier of the file system of `path` that is stable when it is mounted as another
 /// device: the low 32 bits of the ID assigned when it was created. Returns zero if it has no such
 /// ID.

@@ -20,6 +20,8 @@
 //! µs, against 143 µs when every append extends the file; the one append in a thousand that grows
 //! the file costs 0.4 ms).
 //!
+//! **Full disk.** If a segment cannot grow, the next one starts early, in a file of the node's reserve.
+//!
 //! **Torn tail.** Records are appended in groups with one `fdatasync` each, and no record of a
 //! group is acknowledged before that call returns. A crash may therefore leave any part of the
 //! *last* group without losing acknowledged data: the tail is truncated and
@@ -46,8 +48,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_cluster::cluster::Seal;
 
-use crate::disk::files;
 use crate::disk::storage::{StorageError, io_error};
+use crate::disk::{files, reserve};
 
 mod disk;
 mod monitor;
@@ -315,18 +317,8 @@ impl Journal {
         let is_damaged =
             self.monitor.as_ref().is_some_and(|it| std::mem::take(&mut it.layout().needs_segment));
         let is_full = self.segments.is_empty() || self.offset >= self.segment_bytes;
-        // A segment without records would have the name of the new one.
-        let is_new_segment = is_full || is_damaged && self.segments.last() != Some(&self.next);
-        if is_new_segment {
-            self.disk.create(self.next)?;
-            self.segments.push(self.next);
-            (self.offset, self.written) = (0, 0);
-        }
-        let segment = self.segments[self.segments.len() - 1];
+
         self.buffer.clear();
-        if is_new_segment {
-            self.buffer.extend_from_slice(&header(segment));
-        }
         for (next, (position, record)) in (self.next..).zip(records) {
             assert!(*position == next, "got position {position}, expected {next}");
             if record.len() > MAX_RECORD_BYTES {
@@ -334,6 +326,19 @@ impl Journal {
             }
             encode_record(next, self.next, record, &mut self.buffer);
         }
+
+        // A segment without records would have the name of the new one.
+        let may_end = self.segments.last() != Some(&self.next);
+        let is_new_segment = is_full || (is_damaged || !self.make_room()?) && may_end;
+        if is_new_segment {
+            self.disk.create(self.next)?;
+            self.segments.push(self.next);
+            (self.offset, self.written) = (0, 0);
+            self.buffer.splice(..0, header(self.next));
+            self.make_room()?;
+        }
+
+        let segment = self.segments[self.segments.len() - 1];
         let end = self.offset + self.buffer.len() as u64;
         if end > self.written {
             self.written = end.next_multiple_of(GROW_BYTES);
@@ -347,12 +352,24 @@ impl Journal {
             self.disk.sync_names()?;
         }
         if let Some(marker) = self.marker.take() {
-            files::replace(&marker, |_| Ok(Vec::new()))?;
+            let empty = |_: &_| Ok(Vec::new());
+            files::replace(&marker, empty)
+                .or_else(|error| reserve::rescue(&marker, error, empty))?;
         }
         self.offset = end;
         self.next += records.len() as u64;
         self.buffer.shrink_to(BUFFER_BYTES);
         Ok(())
+    }
+
+    /// Returns false if the group in the buffer should go to a new segment, because the last cannot grow.
+    fn make_room(&mut self) -> io::Result<bool> {
+        let end = self.offset + self.buffer.len() as u64;
+        if end <= self.written {
+            return Ok(true);
+        }
+        let segment = self.segments[self.segments.len() - 1];
+        self.disk.make_room(segment, end.next_multiple_of(GROW_BYTES))
     }
 
     /// Verifies all segments and finds the end of the journal.

@@ -26,7 +26,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_store::identity::Identity;
-use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
 use crate::disk::files;
@@ -36,6 +35,7 @@ mod file;
 mod pack;
 mod pages;
 mod probe;
+mod reserved;
 mod salvage;
 mod spare;
 #[cfg(test)]
@@ -50,6 +50,7 @@ use probe::Signals;
 #[doc(hidden)]
 pub use probe::{Probe, Verified};
 pub(crate) use probe::{Rewrite, verify_closed};
+use reserved::Reserved;
 pub(crate) use salvage::{Replacement, preserve, salvage};
 pub use wal::WalDisk;
 use wal::{Recent, WAL_BYTES, Wal, WalFile, WalPosition, lock};
@@ -581,7 +582,7 @@ impl fmt::Debug for Storage {
 
 /// Opens the database in `file`, whose path is or will be `log`.
 fn database_in(file: File, log: &Path) -> Result<Database, redb::DatabaseError> {
-    builder().create_with_backend(FsyncRecovery::new(FileBackend::new(file), log)?)
+    builder().create_with_backend(FsyncRecovery::new(Reserved::new(file, log), log)?)
 }
 
 fn builder() -> redb::Builder {

@@ -1,7 +1,7 @@
 //! The memory limit for a process's stores. Values are on disk but indexes are in memory, which
 //! limits the number of keys. Well before memory runs out, the process rejects writes that add to
 //! any store and stops accepting new entries from peers, and reports this to both clients and
-//! peers. Reads, and operations that shrink a store, continue to work.
+//! peers. Reads, and operations that shrink a store, continue to work. A full disk has the same effect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +30,8 @@ pub(crate) struct Capacity {
     most_bytes: u64,
     taken_bytes: AtomicU64,
     is_full: watch::Sender<bool>,
+    /// While the disk is full, the bytes that are left of the node's reserve.
+    disk_full: watch::Sender<Option<u64>>,
 }
 
 impl Capacity {
@@ -40,18 +42,30 @@ impl Capacity {
         let memory_bytes =
             memory_bytes.or_else(quorate_platform::limits::memory_bytes).unwrap_or(u64::MAX);
         let (most_bytes, taken_bytes) = (memory_bytes / MEMORY_DIVISOR, AtomicU64::new(0));
-        Capacity { most_bytes, taken_bytes, is_full: watch::Sender::new(false) }
+        Capacity { most_bytes, taken_bytes, is_full: <_>::default(), disk_full: <_>::default() }
     }
 
-    /// Rejects changes that add to a store while the limit is exceeded.
+    /// Rejects changes that add to a store while the limit is exceeded or the disk is full.
     pub(super) fn check(&self, changes: &[Change]) -> Result<(), NodeError> {
         let adds = |change: &Change| {
             matches!(change, Change::Put { .. } | Change::Add { .. } | Change::SetAdd { .. })
         };
-        match *self.is_full.borrow() && changes.iter().any(adds) {
-            true => Err(NodeError::Full { most_mb: self.most_bytes / 1_000_000 }),
-            false => Ok(()),
+        match (changes.iter().any(adds), *self.is_full.borrow()) {
+            (true, true) => Err(NodeError::Full { most_mb: self.most_bytes / 1_000_000 }),
+            (true, false) => self.check_disk(),
+            (false, _) => Ok(()),
         }
+    }
+
+    pub(super) fn check_disk(&self) -> Result<(), NodeError> {
+        let full = *self.disk_full.borrow();
+        full.map_or(Ok(()), |reserve_bytes| Err(NodeError::DiskFull { reserve_bytes }))
+    }
+
+    pub(super) fn set_disk_full(&self, reserve_bytes: Option<u64>) {
+        self.disk_full.send_if_modified(|known| {
+            std::mem::replace(known, reserve_bytes).is_some() != reserve_bytes.is_some()
+        });
     }
 
     /// Records that the size of an index changed from `before` to `now` bytes.
@@ -91,18 +105,19 @@ impl Drop for Share {
     }
 }
 
-/// Tracks the size of a node's index, and notifies its state machine when the memory limit is
-/// reached or cleared.
+/// Tracks the size of a node's index, and notifies its state machine when the process becomes
+/// full, or has room again.
 pub(super) async fn follow(about: Arc<NodeShared>, handle: Handle<NodeDelegate>) {
     let mut share = Share(Arc::clone(&about.capacity), 0);
     let (mut moves, mut is_full) = (about.moves.clone(), about.capacity.is_full.subscribe());
+    let mut disk_full = about.capacity.disk_full.subscribe();
     drop(about);
     let mut was_full = false;
     loop {
         let taken = |machine: &Machine| machine.store().map_or(0, Store::index_bytes);
         let Ok(taken) = handle.peek(taken).await else { return };
         share.set(taken);
-        let now = *is_full.borrow_and_update();
+        let now = *is_full.borrow_and_update() | disk_full.borrow_and_update().is_some();
         if std::mem::replace(&mut was_full, now) != now
             && handle.command(Command::Full(now.then_some(0))).await.is_err()
         {
@@ -110,8 +125,9 @@ pub(super) async fn follow(about: Arc<NodeShared>, handle: Handle<NodeDelegate>)
         }
         tokio::select! {
             moved = moves.changed() => if moved.is_err() { return },
-            // This cannot fail: `share` keeps the sender alive.
+            // These cannot fail: `share` keeps the senders alive.
             _ = is_full.changed() => continue,
+            _ = disk_full.changed() => continue,
         }
         sleep(POLL_INTERVAL).await;
     }

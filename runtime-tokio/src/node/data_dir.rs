@@ -13,6 +13,7 @@
 //! journal.damaged-N   a quarantined corrupt journal
 //! damaged/            other damaged files
 //! spare/              copies of the key and of other files that no peer has
+//! reserve/            space for the logs on a full disk
 //! content/            blobs
 //! control.sock        the control socket of the running node
 //! reception/          mirror control state: mirrors in use, and stores held for others
@@ -66,11 +67,11 @@ use tracing::{info, warn};
 
 use super::Node;
 use crate::disk::damage::{self, Finding, Repair};
-use crate::disk::files;
 use crate::disk::journal::Journal;
 use crate::disk::storage::{
     FILE_NAME, Storage, StorageError, Succession, check_not_emptied, discard_half_made,
 };
+use crate::disk::{files, reserve};
 use crate::keys::file::{KeyFile, KeyFileError};
 use crate::keys::spare;
 use crate::node::content::blob_store::{self, BlobStore};
@@ -644,9 +645,11 @@ fn replace(path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {
 /// Like `replace`, for contents that depend on the newly created file.
 fn replace_with(
     path: &Path,
-    bytes: impl FnOnce(&File) -> io::Result<Vec<u8>>,
+    bytes: impl Fn(&File) -> io::Result<Vec<u8>>,
 ) -> Result<(), DataDirError> {
-    files::replace(path, bytes).map_err(|error| io_at(path, error))
+    files::replace(path, &bytes)
+        .or_else(|error| reserve::rescue(path, error, &bytes))
+        .map_err(|error| io_at(path, error))
 }
 
 fn remove_durably(file: &Path) -> Result<(), DataDirError> {

@@ -50,6 +50,7 @@ pub mod read;
 pub mod reader;
 pub mod recorder;
 mod requests;
+mod reserve;
 pub mod snapshot;
 mod start;
 pub mod status;
@@ -171,6 +172,16 @@ pub enum NodeError {
     Full {
         /// The limit for all indexes, in MB.
         most_mb: u64,
+    },
+    /// The disk is full, and what is left of the node's reserve is kept for its vote.
+    #[error(
+        "this node's disk is full, so it accepts no new data, and stops once it has used up its \
+         reserve ({} left): free some space",
+        quorate_units::format_size(*reserve_bytes)
+    )]
+    DiskFull {
+        /// What is left of the reserve, in bytes.
+        reserve_bytes: u64,
     },
     /// The node has stopped.
     #[error("the node has stopped; the request may or may not have been executed")]
@@ -395,8 +406,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::Stopped`] if the node has stopped, or [`NodeError::Full`] if the memory
-    /// limit is reached. Errors of the write itself come from the returned future.
+    /// Returns [`NodeError::Stopped`] if the node has stopped, [`NodeError::Full`] if the memory
+    /// limit is reached, or [`NodeError::DiskFull`]. Errors of the write itself come from the returned future.
     pub async fn submit(
         &self,
         changes: Vec<Change>,

@@ -1,7 +1,6 @@
 //! Error messages and exit codes when the disk is full or fails.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -124,7 +123,11 @@ async fn pruning_frees_disk_space_while_the_node_runs() {
     for round in 0..10 {
         node.run_with(&["import", "-"], newer_packages(3_000, round).as_bytes()).ok();
     }
-    let taken_bytes = || fs::metadata(node.data.join("log.redb")).unwrap().blocks() * 512;
+    // The file has holes, and blocks that are allocated ahead.
+    let taken_bytes = || {
+        let log = fs::read(node.data.join("log.redb")).unwrap();
+        log.chunks(4096).filter(|page| **page != [0; 4096]).count() * 4096
+    };
     let (full, exported) = (taken_bytes(), node.run(&["export"]).ok());
     assert!(node.run(&["store", "prune"]).ok().contains("were pruned"));
     node.until("the file is small", |_| taken_bytes() < full / 4).await;

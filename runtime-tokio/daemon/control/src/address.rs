@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_core::machine::{NodeId, bug};
 use quorate_runtime_tokio::disk::damage::clear_obstacle;
+use quorate_runtime_tokio::disk::reserve::rescue;
 use quorate_runtime_tokio::net::streams::identify;
 use quorate_runtime_tokio::node::data_dir::distrust_log;
 use tokio::time::{sleep, timeout};
@@ -28,10 +29,15 @@ const MAX_DOUBTS: u32 = 10;
 
 /// Records the node's advertised address, or removes the file if `address` is `None`.
 pub fn write(data: &Path, address: Option<&str>) -> io::Result<()> {
-    clear_obstacle(&data.join(ADDRESS_FILE))?;
-    match address {
-        Some(address) => fs::write(data.join(ADDRESS_FILE), format!("{address}\n")),
-        None => match fs::remove_file(data.join(ADDRESS_FILE)) {
+    let path = data.join(ADDRESS_FILE);
+    clear_obstacle(&path)?;
+    match address.map(|address| format!("{address}\n")) {
+        // A start on a full disk then needs no space for it.
+        Some(line) if fs::read_to_string(&path).is_ok_and(|it| it == line) => Ok(()),
+        Some(line) => {
+            fs::write(&path, &line).or_else(|error| rescue(&path, error, |_| Ok(line.into())))
+        }
+        None => match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         },

@@ -70,7 +70,7 @@ pub fn node_failure(error: NodeError) -> Failure {
         | NodeError::Full { .. }
         | NodeError::Forgotten => Code::Refused,
         NodeError::Stopped | NodeError::NoAddress => Code::Unreachable,
-        NodeError::Damaged { .. } => Code::Storage,
+        NodeError::Damaged { .. } | NodeError::DiskFull { .. } => Code::Storage,
         NodeError::Key(_) => Code::Failed,
         NodeError::Content(error) => match error {
             ContentError::Nobody(_) | ContentError::Stopped => Code::Unreachable,
@@ -103,6 +103,7 @@ fn is_disk_full(error: &NodeError) -> bool {
     matches!(
         error,
         NodeError::Content(ContentError::Full)
+            | NodeError::DiskFull { .. }
             | NodeError::Host(HostError::Storage(StorageError::DiskFull(_)))
     )
 }

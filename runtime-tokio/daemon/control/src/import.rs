@@ -224,7 +224,8 @@ impl Pack {
 /// Returns the failure that aborts an import, with the number of rows already written if that is
 /// known.
 fn abort_failure(handles: &NodeHandles, error: NodeError, done: &ImportedDoc) -> Failure {
-    let is_refused = matches!(error, NodeError::Write(_) | NodeError::Full { .. });
+    let is_refused =
+        matches!(error, NodeError::Write(_) | NodeError::Full { .. } | NodeError::DiskFull { .. });
     let failure = write_failure(handles, error);
     if is_refused { failure.with(IMPORTED, done.entries) } else { failure }
 }

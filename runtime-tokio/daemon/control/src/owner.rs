@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::damage::clear_obstacle;
+use quorate_runtime_tokio::disk::reserve::rescue;
 use quorate_runtime_tokio::host::secret;
 use tracing::warn;
 
@@ -219,9 +220,12 @@ fn write_private(path: &Path, text: &str) -> io::Result<File> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(format!("{text}\n").as_bytes())?;
-    Ok(file)
+
+    let line = format!("{text}\n").into_bytes();
+    let created = File::options().write(true).create_new(true).mode(0o600).open(path);
+    created
+        .and_then(|mut file| file.write_all(&line).map(|()| file))
+        .or_else(|error| rescue(path, error, |_| Ok(line)).and_then(|()| File::open(path)))
 }
 
 fn cannot_write(path: &Path, error: &io::Error) -> Failure {

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_platform::socket::ShortPath;
+use quorate_runtime_tokio::disk::reserve::{Purpose, retry};
 use tokio::net::{UnixListener, UnixStream};
 
 const SOCKET_FILE: &str = "control.sock";
@@ -22,7 +23,8 @@ pub fn listen(data: &Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = with_short_path(data, |path| UnixListener::bind(path))?;
+    let bind = || with_short_path(data, |path| UnixListener::bind(path));
+    let listener = retry(&path, Purpose::Store, bind)?;
     fs::set_permissions(&path, Permissions::from_mode(0o600))?;
     Ok(listener)
 }

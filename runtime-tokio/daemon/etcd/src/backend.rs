@@ -232,6 +232,10 @@ impl Backend {
             other => matches!(other, kv::Command::Grant { .. }),
         };
         self.check_alarms(if grows { Effect::NeedsSpace } else { Effect::NeedsNoSpace })?;
+        if grows && self.handles.node.check_disk_space().is_err() {
+            return Err(status(kv::Error::Refused(Refusal::Full)));
+        }
+
         let bytes = command.bytes().min(MAX_WRITE_BYTES) as u32;
         let _permit = match self.writes.try_acquire_many(bytes) {
             Ok(permit) => permit,

@@ -33,6 +33,7 @@ use quorate_core::cluster::{MemberRole, Role};
 use quorate_core::machine::NodeId;
 use quorate_core::membership;
 use quorate_core::node::PeerStatus;
+use quorate_runtime_tokio::disk::reserve::Reserve;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::host::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
@@ -212,6 +213,11 @@ fn process(out: &mut Exposition, state: &ApiState) {
         let bytes = u64::from(disk.blocks_available()) * u64::from(disk.fragment_size());
         out.sample(&[], bytes);
     }
+    out.gauge(
+        "quorate_disk_reserve_bytes",
+        "Space that is left for the node's own logs on a full disk",
+    );
+    out.sample(&[], Reserve::in_directory(&state.handles.data).bytes());
     out.gauge("quorate_log_bytes", "Size of the record log file");
     if let Ok(log) = fs::metadata(state.handles.data.join(FILE_NAME)) {
         out.sample(&[], log.len());

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::disk::reserve::{self, Purpose, Reserve};
 use crate::disk::{damage, files};
 
 /// File name suffix of the segments in a directory.
@@ -24,6 +26,11 @@ pub trait Disk: Debug + Send + 'static {
     fn read(&self, file: u64) -> io::Result<Vec<u8>>;
     /// Writes all of `bytes` at `offset`, which is at most the file's length.
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Prepares for a write that extends a file to `length`. Returns false if the disk is full, but a
+    /// new file could be written. What it adds to a file reads as zeros.
+    fn make_room(&mut self, _file: u64, _length: u64) -> io::Result<bool> {
+        Ok(true)
+    }
     /// Makes all writes to a file durable.
     fn sync(&mut self, file: u64) -> io::Result<()>;
     /// Makes the creation and removal of files durable.
@@ -88,7 +95,8 @@ impl Disk for Directory {
             fs::create_dir_all(&self.path)?;
             files::sync_parent_dir(&self.path)?;
         }
-        let made = files::create(&self.path_of(file))?;
+        let path = self.path_of(file);
+        let made = reserve::retry(&path, Purpose::Journal, || files::create(&path))?;
         self.open = Some((file, made));
         Ok(())
     }
@@ -98,7 +106,32 @@ impl Disk for Directory {
     }
 
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file(file)?.write_all_at(bytes, offset)
+        let (path, open) = (self.path_of(file), self.file(file)?);
+        reserve::retry(&path, Purpose::Journal, || open.write_all_at(bytes, offset))
+    }
+
+    fn make_room(&mut self, file: u64, wanted: u64) -> io::Result<bool> {
+        let path = self.path_of(file);
+        let Some(reserve) = Reserve::of(&path) else { return Ok(true) };
+        let open = self.file(file)?;
+        let length = open.metadata()?.len();
+        if length >= wanted {
+            return Ok(true);
+        }
+
+        match extend(open, length..wanted) {
+            Err(error) if files::is_disk_full(&error) => open.set_len(length)?,
+            extended => return extended.map(|()| true),
+        }
+        if length > 0 {
+            return Ok(!reserve.has(Purpose::Journal));
+        }
+
+        let clear = |file: &File| write_zeros(file, 0..Purpose::Journal.file_bytes());
+        if let Some(taken) = reserve.take(Purpose::Journal, &path, clear)? {
+            self.open = Some((file, taken));
+        }
+        Ok(true)
     }
 
     fn sync(&mut self, file: u64) -> io::Result<()> {
@@ -125,6 +158,15 @@ impl Disk for Directory {
         let _ = self.sync(file);
         files::drop_cached(&self.path_of(file))
     }
+}
+
+/// Gets the space for `range`, which begins at the end of `file`.
+fn extend(file: &File, range: Range<u64>) -> io::Result<()> {
+    if files::allocate(file, range.clone())? { Ok(()) } else { write_zeros(file, range) }
+}
+
+fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
+    file.write_all_at(&vec![0; (range.end - range.start) as usize], range.start)
 }
 
 /// An in-memory disk for simulated hosts, which never loses data. Clones share the same disk.

@@ -326,6 +326,7 @@ fn size_of(file: &Path) -> io::Result<u64> {
     match fs::metadata(file) {
         // Compaction brings back a file that was deleted while it was open.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        found => Ok(found?.blocks() * BLOCK_BYTES),
+        // Blocks may be allocated beyond the end.
+        found => found.map(|it| it.len().min(it.blocks() * BLOCK_BYTES)),
     }
 }

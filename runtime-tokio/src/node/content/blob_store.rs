@@ -29,7 +29,7 @@ use quorate_store::tree;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use crate::disk::files;
+use crate::disk::{files, promised};
 pub use partial::PartialBlob;
 pub use writer::BlobWriter;
 
@@ -290,17 +290,19 @@ impl BlobStore {
         self.index().growing.get(content).cloned()
     }
 
-    /// Checks that the disk has space for `bytes` bytes plus the reserve for the record log.
+    /// Checks that the disk has space for `bytes` bytes plus the reserve for the record log, beyond what
+    /// volumes have been promised.
     ///
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::StorageFull`] if it does not.
     pub fn has_room(&self, bytes: u64) -> io::Result<()> {
         self.make_dir()?;
-        if files::free_bytes(&self.dir)? < bytes.saturating_add(MIN_FREE_BYTES) {
+        let needed = bytes.saturating_add(MIN_FREE_BYTES);
+        if files::free_bytes(&self.dir)? < needed {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        Ok(())
+        promised::check(&self.dir, needed)
     }
 
     fn make_dir(&self) -> io::Result<()> {

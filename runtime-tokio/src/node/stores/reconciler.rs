@@ -252,7 +252,10 @@ impl StoreReconciler {
         let at = path.clone();
         let data = blocking(&path, move || DataDir::create_secondary(&at, keys)).await?;
         if let Err(error) = declared::declare(&self.node, declared).await {
-            if matches!(error, NodeError::Write(_) | NodeError::Full { .. }) {
+            if matches!(
+                error,
+                NodeError::Write(_) | NodeError::Full { .. } | NodeError::DiskFull { .. }
+            ) {
                 // Nothing was declared. An empty directory that remains does no harm.
                 drop(data);
                 let _ = fs::remove_dir_all(&path);

@@ -86,6 +86,8 @@ pub(super) struct Daemon {
     etcd: Arc<EtcdStats>,
     /// The client of a registry in etcd.
     _registry: Option<AbortOnDropHandle<()>>,
+    /// Keeps the reserve stocked.
+    _reserve: Option<AbortOnDropHandle<()>>,
 }
 
 impl StartConfig<'_> {
@@ -123,6 +125,7 @@ impl StartConfig<'_> {
         let started = Mirror::start_with_read_priority(set.mirror, bucket, priority, host).await;
         let (mirror, mirroring) = started.map_err(|error| mirror_failure(&error))?;
         mirror.include(stores.clone());
+        let reserve = node.keep_reserve(data).await;
         let noted = address::write(data, node.address());
         noted.map_err(|error| at(data, Code::Storage, &error))?;
         if node.was_suspect() {
@@ -163,6 +166,7 @@ impl StartConfig<'_> {
             provers: Provers::default(),
             etcd: Arc::default(),
             _registry: registry,
+            _reserve: reserve,
         })
     }
 }

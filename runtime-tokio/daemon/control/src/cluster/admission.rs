@@ -39,7 +39,8 @@ pub(crate) fn check_joined(joining: &Joining, properties: &Properties<'_>) -> Re
     Ok(())
 }
 
-/// Refuses a change of a reserved key, what an external registry cannot do, and a read that would mislead.
+/// Refuses a change of a reserved key, new data on a full disk, what an external registry cannot do, and a
+/// read that would mislead.
 ///
 /// It never waits for a write, so pipelined writes keep their order.
 pub(crate) async fn check(
@@ -50,6 +51,11 @@ pub(crate) async fn check(
     let mut changes = properties.registry_changes.iter();
     if let Some((own, _)) = changes.find(|(key, change)| is_internal_change(&key.0, *change)) {
         return Err(refused(own));
+    }
+    if properties.registry_changes.iter().any(|(_, change)| *change == KeyChange::Set)
+        && !handles.node.cluster().is_external()
+    {
+        handles.node.check_disk_space()?;
     }
     if let Err(instead) = properties.external_support
         && handles.node.cluster().is_external()

@@ -115,6 +115,7 @@ fn scope(error: &NodeError) -> Scope {
             | WriteError::NotInSet { .. } => Scope::Request,
         },
         NodeError::Full { .. } => Scope::Store(Cause::MemoryLimit),
+        NodeError::DiskFull { .. } => Scope::Store(Cause::Disk),
         NodeError::Stopped | NodeError::Host(_) | NodeError::Key(_) => {
             Scope::Store(Cause::Unavailable)
         }
