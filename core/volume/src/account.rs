@@ -2,8 +2,8 @@
 //!
 //! An open volume is charged for what its file system has allocated, written or not, and for its journal
 //! and logs. A closed one keeps what it has allocated. Whatever else is on the disk is lost free space.
-//! The rest, beyond a reserve, is divided among the open volumes, and growing ones get more. History
-//! counts as free, because it gives way.
+//! The rest, beyond a reserve, is divided among the open volumes, and growing ones get more. Their history
+//! counts as free, because it gives way at once. That of a closed one gives way too, but later.
 //!
 //! A share is used by a primary that may be on another node. So space that an offer has once included
 //! goes to another volume only after the [other replicas](crate::promise) have confirmed a lower one.
@@ -49,6 +49,8 @@ pub struct Reading<K> {
     pub total: u64,
     /// Its free space.
     pub free: u64,
+    /// What the node has allocated for its own logs. It is the part of the reserve that is not free.
+    pub reserved: u64,
     /// Every volume on it, open or not.
     pub volumes: BTreeMap<K, Holding>,
 }
@@ -110,17 +112,21 @@ struct Charge {
 pub struct Account<K> {
     /// One entry for each replica that the host has open.
     open: BTreeMap<K, Entry>,
+    /// The size to which the history of each closed replica must be cut, if it is larger.
+    closed_budgets: BTreeMap<K, u64>,
+    unwritten: u64,
 }
 
 impl<K> Default for Account<K> {
     fn default() -> Self {
-        Account { open: BTreeMap::new() }
+        Account { open: BTreeMap::new(), closed_budgets: BTreeMap::new(), unwritten: 0 }
     }
 }
 
-impl<K: Ord> Account<K> {
+impl<K: Clone + Ord> Account<K> {
     /// Adds a volume whose replica has been opened. It is offered nothing before the next reading.
     pub fn on_opened(&mut self, volume: K) {
+        self.closed_budgets.remove(&volume);
         self.open.insert(volume, Entry::default());
     }
 
@@ -133,6 +139,18 @@ impl<K: Ord> Account<K> {
     #[must_use]
     pub fn decision(&self, volume: &K) -> Decision {
         self.open.get(volume).map_or_default(|entry| entry.decision)
+    }
+
+    /// Returns the closed volumes whose history must give way, each with the bytes that it may keep.
+    #[must_use]
+    pub fn closed_budgets(&self) -> &BTreeMap<K, u64> {
+        &self.closed_budgets
+    }
+
+    /// Returns the free space that file systems have allocated, in bytes. No other file may take it.
+    #[must_use]
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.unwritten
     }
 
     /// Records what a volume's replicas have answered.
@@ -155,12 +173,15 @@ impl<K: Ord> Account<K> {
     /// Decides anew for all volumes.
     pub fn on_reading(&mut self, reading: &Reading<K>) {
         let reserve = (reading.total / 20).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1);
+        let reserve = reserve.saturating_sub(reading.reserved);
         let mut assets = reading.free;
         let mut debts = reserve;
 
         for (_, closed) in reading.volumes.iter().filter(|(it, _)| !self.open.contains_key(it)) {
             debts += closed.recorded.min(MAX_VOLUME_BYTES).saturating_sub(closed.image);
         }
+
+        self.unwritten = debts - reserve;
 
         let mut charges = Vec::new();
         for (volume, entry) in &mut self.open {
@@ -184,6 +205,10 @@ impl<K: Ord> Account<K> {
                 charge.wanted = 0;
             }
         }
+
+        let unwritten =
+            |it: &Entry| it.decision.allocated.saturating_sub(it.decision.holding.image);
+        self.unwritten += self.open.values().map(unwritten).sum::<u64>();
 
         let (pool, deficit) = (assets.saturating_sub(debts), debts.saturating_sub(assets));
         self.make_offers(&charges, pool, deficit, reserve);
@@ -236,14 +261,26 @@ impl<K: Ord> Account<K> {
         let mut sizes: Vec<u64> =
             self.open.values().map(|it| it.decision.holding.history).collect();
         sizes.sort_unstable();
-
         let thin_above = level(&sizes, lack(3));
-        let shorten_above = level(&sizes, lack(1));
+
+        // A closed history cannot be thinned out.
+        let closed = || reading.volumes.iter().filter(|(it, _)| !self.open.contains_key(it));
+        sizes.extend(closed().map(|(_, it)| it.history));
+        sizes.sort_unstable();
+        let most = level(&sizes, lack(1));
+        // The largest may be unable to give way, so the reserve is restored by all.
+        let budget = |history: u64| {
+            most.map(|it| if lack(0) > 0 { it.min(history.saturating_sub(lack(0))) } else { it })
+        };
+
+        let cut = |(volume, it): (&K, &Holding)| {
+            Some((volume.clone(), budget(it.history).filter(|bytes| *bytes < it.history)?))
+        };
+        self.closed_budgets = closed().filter_map(cut).collect();
+
         let merge_bytes = Some(reading.free.saturating_sub(reserve + lead));
         for Entry { decision, .. } in self.open.values_mut() {
-            // The largest may be unable to give way, so the reserve is restored by all.
-            let rest = decision.holding.history.saturating_sub(lack(0));
-            let shorten_above = shorten_above.map(|it| if lack(0) > 0 { it.min(rest) } else { it });
+            let shorten_above = budget(decision.holding.history);
             decision.pressure = Pressure { thin_above, shorten_above, merge_bytes };
             decision.is_tight = lack(4) > 0;
         }
@@ -326,8 +363,20 @@ mod tests {
         let volumes = histories.map(holding).into_iter().enumerate().collect();
         let mut account = Account::default();
         (0..2).for_each(|volume| account.on_opened(volume));
-        account.on_reading(&Reading { total: 700 * MB, free, volumes });
+        account.on_reading(&Reading { total: 700 * MB, free, reserved: 0, volumes });
         [0, 1].map(|volume| account.decision(&volume).pressure)
+    }
+
+    #[test]
+    fn the_nodes_own_reserve_takes_nothing_from_the_volumes() {
+        let decision = |reserved| {
+            let mut account = Account::default();
+            account.on_opened(0);
+            let (total, free) = (700 * MB, 500 * MB - reserved);
+            account.on_reading(&Reading { total, free, reserved, volumes: BTreeMap::new() });
+            account.decision(&0)
+        };
+        assert_eq!(decision(10 * MB), decision(0));
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub struct Note {
 pub struct Local {
     /// The offer of its disk.
     pub offer: Offer,
-    /// The last [round](Terms::round) that it has completed. That takes no work while nothing is mounted.
+    /// The last round that it has [completed](Rounds::last_completed).
     pub round: u64,
     /// Its file system, as measured after that round.
     pub mounted: Option<Mounted>,
@@ -61,6 +61,52 @@ pub struct Terms {
     pub(crate) confirmed: Option<u64>,
     /// The file system, wherever it is mounted.
     pub(crate) mounted: Option<Mounted>,
+}
+
+/// Decides which [round](Terms::round) a host has completed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rounds {
+    /// The round of the terms that the file system obeys. Invariant: `None` only while no program can use it.
+    obeyed: Option<u64>,
+    completed: u64,
+}
+
+impl Rounds {
+    /// Records that a file system is about to be limited. Call it before reading the terms for that, or a
+    /// later round could count as complete meanwhile.
+    pub fn on_limiting(&mut self) {
+        self.obeyed.get_or_insert(0);
+    }
+
+    /// Records that the file system can allocate no more than `terms` allow.
+    pub fn on_limited(&mut self, terms: &Terms) {
+        self.obeyed = Some(terms.round);
+    }
+
+    /// Records that no program can use the file system any more.
+    pub fn on_unmounted(&mut self) {
+        self.obeyed = None;
+    }
+
+    /// Returns the round that only lacks a measurement of the file system, which must begin after this call.
+    #[must_use]
+    pub fn awaiting_measurement(&self) -> Option<u64> {
+        self.obeyed.filter(|round| *round > self.completed)
+    }
+
+    /// Records the end of the measurement for `round`.
+    pub fn on_measured(&mut self, round: u64) {
+        self.completed = self.completed.max(round);
+    }
+
+    /// Returns the value of [`Local::round`]. While nothing is mounted, the round of the `latest` terms
+    /// is complete.
+    pub fn last_completed(&mut self, latest: &Terms) -> u64 {
+        if self.obeyed.is_none() {
+            self.completed = latest.round;
+        }
+        self.completed
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]

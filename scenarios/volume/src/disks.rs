@@ -3,6 +3,7 @@
 //!
 //! - What the volumes have allocated, and what they may still allocate, fits on every disk.
 //! - No write finds a disk full, whatever the histories have taken.
+//! - A node keeps its own reserve whole, and never has to refuse data because of volumes.
 //! - Once space is freed, one volume can fill nearly the whole disk.
 //!
 //! No account can foresee a stranger's file, or bind a primary that has not heard of it. So programs
@@ -11,9 +12,10 @@
 use std::collections::VecDeque;
 
 use quorate_machine::NodeId;
+use quorate_node::reserve::{Level, Stock};
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View};
 use quorate_volume::account::{Account, Holding, Reading};
-use quorate_volume::promise::{Local, Mounted, Note, Promises, Terms, inviting_notes};
+use quorate_volume::promise::{Local, Mounted, Note, Promises, Rounds, Terms, inviting_notes};
 use quorate_volume::retention::{Reach, Retention};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +56,7 @@ pub(crate) enum Step {
 struct Replica {
     promises: Promises,
     terms: Terms,
+    rounds: Rounds,
     inbox: VecDeque<(usize, Note)>,
     history: u64,
     reach: Reach,
@@ -66,10 +69,10 @@ struct Volume {
     primary: Option<usize>,
     allocated: u64,
     written: u64,
-    /// What the file system enforces, and the round of those terms.
-    limit: (u64, u64),
-    /// What it had allocated when it was last measured, and the round that this has completed.
-    measured: (u64, u64),
+    /// What the file system enforces.
+    limit: u64,
+    /// What it had allocated when it was last measured.
+    measured: u64,
     replicas: [Replica; NODES],
 }
 
@@ -77,6 +80,7 @@ struct Volume {
 struct Disk {
     total: u64,
     stranger: u64,
+    reserve: Stock,
     account: Account<usize>,
 }
 
@@ -104,22 +108,35 @@ impl Disks {
     /// Returns what the files take on a disk.
     fn taken(&self, node: usize) -> u64 {
         let volumes = self.volumes.iter().map(|it| it.written + it.replicas[node].history);
-        self.disks[node].stranger + volumes.sum::<u64>()
+        self.disks[node].stranger + self.disks[node].reserve.total_bytes() + volumes.sum::<u64>()
     }
 
     fn free(&self, node: usize) -> u64 {
         self.disks[node].total.saturating_sub(self.taken(node))
     }
 
+    fn level(&self, node: usize) -> Level {
+        let Disk { total, reserve, .. } = self.disks[node];
+        Level { total, free: self.free(node), held: reserve }
+    }
+
     fn read(&mut self, node: usize) {
+        let added = self.level(node).files_to_add(u64::MAX);
+        self.disks[node].reserve.0.iter_mut().zip(added.0).for_each(|(held, more)| *held += more);
+
         let holding = |it: &Volume| {
             let Replica { history, recorded, .. } = it.replicas[node];
             Holding { image: it.written, logs: 0, history, recorded }
         };
         let volumes = self.volumes.iter().map(holding).enumerate().collect();
-        let reading = Reading { total: self.disks[node].total, free: self.free(node), volumes };
+        let Level { total, free, held } = self.level(node);
+        let reading = Reading { total, free, reserved: held.total_bytes(), volumes };
         let account = &mut self.disks[node].account;
         account.on_reading(&reading);
+
+        for (number, budget) in account.closed_budgets() {
+            self.volumes[*number].replicas[node].history = *budget;
+        }
 
         let mut retention = Retention::default();
         retention.keep_ms = u64::MAX;
@@ -142,11 +159,10 @@ impl Disks {
         let (volume, account) = (&mut self.volumes[number], &mut self.disks[node].account);
         let replica = &mut volume.replicas[node];
         let offer = account.decision(&number).offer;
-        let (allocated, round) = volume.measured;
-        let local = match volume.primary == Some(node) {
-            true => Local { offer, round, mounted: Some(Mounted { allocated, size: None }) },
-            false => Local { offer, round: replica.terms.round, mounted: None },
-        };
+        let round = replica.rounds.last_completed(&replica.terms);
+        let mounted = Mounted { allocated: volume.measured, size: None };
+        let mounted = (volume.primary == Some(node)).then_some(mounted);
+        let local = Local { offer, round, mounted };
 
         let (terms, notes) = replica.promises.exchange(id(node), local, |_| true);
         replica.terms = terms;
@@ -162,10 +178,11 @@ impl Disks {
         let volume = &mut self.volumes[number];
         volume.replicas[node].promises = Promises::default();
         volume.replicas[node].terms = Terms::default();
+        volume.replicas[node].rounds = Rounds::default();
         volume.replicas[node].inbox.clear();
         if volume.primary == Some(node) {
-            volume.limit = (0, 0);
-            volume.measured = (volume.allocated, 0);
+            volume.replicas[node].rounds.on_limiting();
+            (volume.limit, volume.measured) = (0, volume.allocated);
         }
 
         for peer in (0..NODES).filter(|peer| *peer != node) {
@@ -210,12 +227,19 @@ impl Disks {
             }
             (Step::Lose, _) => _ = volume.replicas[node].inbox.pop_front(),
             (Step::Withhold, Some(primary)) => {
-                let terms = volume.replicas[primary].terms;
-                volume.limit = (terms.allowed, terms.round);
+                let Replica { terms, rounds, .. } = &mut volume.replicas[primary];
+                volume.limit = terms.allowed;
+                rounds.on_limited(terms);
             }
-            (Step::Measure, _) => volume.measured = (volume.allocated, volume.limit.1),
+            (Step::Measure, Some(primary)) => {
+                let rounds = &mut volume.replicas[primary].rounds;
+                volume.measured = volume.allocated;
+                if let Some(round) = rounds.awaiting_measurement() {
+                    rounds.on_measured(round);
+                }
+            }
             (Step::Allocate(eighths), _) => {
-                let offered = volume.limit.0.saturating_sub(volume.allocated);
+                let offered = volume.limit.saturating_sub(volume.allocated);
                 volume.allocated += offered * u64::from(eighths.min(8)) / 8;
             }
             (Step::Write(times), _) => (0..times).for_each(|_| self.write(number)),
@@ -244,15 +268,16 @@ impl Disks {
             Step::Toggle => {
                 let volume = &mut self.volumes[number];
                 volume.primary = None;
-                volume.limit = (0, 0);
-                // A closed history would be a stranger's file.
-                volume.replicas.iter_mut().for_each(|replica| replica.history = 0);
+                volume.limit = 0;
+                volume.replicas.iter_mut().for_each(|replica| replica.rounds.on_unmounted());
                 self.disks.iter_mut().for_each(|disk| disk.account.on_closed(&number));
             }
             Step::Fill(eighths) => {
                 self.disks[node].stranger = 0;
-                let allocated: u64 = self.volumes.iter().map(|it| it.allocated).sum();
-                let left = self.disks[node].total.saturating_sub(allocated + 2 * WRITE_BYTES);
+                // Like an artifact, it leaves what the account has promised.
+                let owed = self.disks[node].account.unwritten_bytes();
+                let history: u64 = self.volumes.iter().map(|it| it.replicas[node].history).sum();
+                let left = (self.free(node) + history).saturating_sub(owed + 2 * WRITE_BYTES);
                 self.disks[node].stranger =
                     left.min(self.free(node)) * u64::from(eighths.min(8)) / 8;
             }
@@ -269,13 +294,16 @@ impl Disks {
     }
 
     fn check(&self) -> Result<(), String> {
-        let promised: u64 = self.volumes.iter().map(|it| it.allocated.max(it.limit.0)).sum();
+        let promised: u64 = self.volumes.iter().map(|it| it.allocated.max(it.limit)).sum();
         for (node, Disk { total, stranger, .. }) in self.disks.iter().enumerate() {
             if promised + stranger > *total {
                 return Err(format!("space must not be promised twice: {promised} on disk {node}"));
             }
             if self.taken(node) > *total {
                 return Err(format!("history must give way before disk {node} is full"));
+            }
+            if self.level(node).refuses_data() {
+                return Err(format!("volumes must leave node {node} its reserve"));
             }
         }
         Ok(())

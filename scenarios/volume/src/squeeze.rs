@@ -1,8 +1,8 @@
 //! A disk on which something else leaves little space for a while.
 
-use quorate_volume::Error;
 use quorate_volume::promise::inviting_notes;
 use quorate_volume::retention::Pressure;
+use quorate_volume::{Error, Store};
 
 use crate::state::Squeeze;
 use crate::system::{Host, Volumes};
@@ -17,6 +17,15 @@ impl Volumes {
         let until = cx.now().after_us(ms * 1_000);
         node.squeeze = Some(Squeeze { until, holds_volume: !cx.rng().one_in(3) });
         node.disk.squeezed_to = Some(cx.rng().below(32_768) >> cx.rng().below(8));
+
+        if node.open.is_none() {
+            let budget = cx.rng().any(&[0, 0, 16_384]);
+            match Store::shorten_closed(&mut node.disk, budget) {
+                Ok(true) => cx.mark("closed history gave way"),
+                Ok(false) => {}
+                Err(error) => self.fail(&error, cx),
+            }
+        }
     }
 
     /// Returns what the disk's account asks of the history.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_machine::Time;
 
 use super::Store;
+use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, Error, File};
 use crate::job::Point;
 use crate::patch::Patch;
@@ -91,6 +92,31 @@ impl Store {
             disk.remove(File::Undo(oldest.remove_entry().0))?;
         }
         Ok(())
+    }
+
+    /// Removes the oldest restore points of a replica that is not open, until its history has at most
+    /// `budget` bytes. That needs no free space, unlike opening it. Returns whether it has removed any.
+    pub fn shorten_closed(disk: &mut dyn Disk, budget: u64) -> Result<bool, Error> {
+        // After a crash of the process, what is read here may only be in the page cache.
+        disk.sync(File::Checkpoint)?;
+        let mut points = disk.undo_files()?;
+        let sizes = points.iter().map(|point| disk.size(File::Undo(*point)));
+        let sizes: Vec<u64> = sizes.collect::<Result<_, _>>()?;
+        // Recovery returns an interrupted replacement to the newest point.
+        if Checkpoint::read(disk)?.is_none_or(|it| it.is_replacing) {
+            points.pop();
+        }
+
+        let total: u64 = sizes.iter().sum();
+        let mut left = total;
+        for (point, bytes) in points.into_iter().zip(sizes) {
+            if left <= budget {
+                break;
+            }
+            disk.remove(File::Undo(point))?;
+            left -= bytes;
+        }
+        Ok(left < total)
     }
 
     /// Returns the oldest restore point that a view or a replacement needs.

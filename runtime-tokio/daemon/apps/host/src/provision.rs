@@ -39,6 +39,7 @@ use quorate_programs::{artifact, private};
 use quorate_replica_host::databases::damage::DamageReporter;
 use quorate_replica_host::databases::path_of;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::disk::promised;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::cluster::Read;
 use quorate_runtime_tokio::task;
@@ -459,10 +460,16 @@ impl Provisions {
         let wanted = Artifact { app: app.clone(), digest: digest.to_owned() };
         let mut reader = self.open_artifact(&wanted).await?;
         while let Some(piece) = reader.next().await? {
-            file = blocking(move || file.write_all(&piece).map(|()| file)).await?;
+            let archive = archive.clone();
+            let write = move || {
+                promised::check(&archive, piece.len() as u64)?;
+                file.write_all(&piece).map(|()| file)
+            };
+            file = blocking(write).await?;
         }
         let into = into.to_owned();
         let unpack = move || {
+            promised::check(&archive, file.metadata()?.len())?;
             create_open_directory(&into)?;
             artifact::unpack(BufReader::new(File::open(&archive)?), &into)?;
             fs::remove_file(archive)?;

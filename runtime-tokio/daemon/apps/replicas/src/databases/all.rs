@@ -13,6 +13,7 @@ use quorate_core::supervisor::ReplicaContext;
 use quorate_runtime_tokio::node::presence::EphemeralKeys;
 use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Database, DatabaseSpec, NodeContext};
 
@@ -48,6 +49,8 @@ pub struct Databases {
     all: SortedMap<Name, Vec<(Database, Option<Status>)>>,
     /// Publishes the replicas to other tasks.
     published: watch::Sender<SortedMap<Name, Vec<Database>>>,
+    /// Has the history of closed volumes give way. A simulated node has no volumes.
+    _closed: Option<AbortOnDropHandle<()>>,
 }
 
 impl Drop for Databases {
@@ -65,7 +68,9 @@ impl Databases {
     ) -> Databases {
         let all = SortedMap::new();
         let published = watch::Sender::default();
-        Databases { node_context, keys, changes, all, published }
+        let attend = node_context.ledger.clone().attend_to_closed(node_context.folder.clone());
+        let closed = (!cfg!(madsim)).then(|| AbortOnDropHandle::new(task::spawn(attend)));
+        Databases { node_context, keys, changes, all, published, _closed: closed }
     }
 
     pub fn subscribe(&self) -> watch::Receiver<SortedMap<Name, Vec<Database>>> {

@@ -6,7 +6,8 @@
 //! - `operations` executes the supervisor's operations; `mount` and `syncs` keep the file system mounted
 //!   and synced, through the processes of `helper`.
 //! - `history` records restore points; `contents` creates, restores, imports, exports and archives.
-//! - `ledger` measures the disk for its account; `share` exchanges the offers of space.
+//! - `ledger` measures the disk for its account; `share` exchanges the offers of space; `closed` shortens
+//!   the history of a closed replica.
 //! - `zone` copies it from another zone; `hidden` keeps a new volume from hiding files.
 //!
 //! ```text
@@ -14,6 +15,7 @@
 //! DATA/apps/NAME/mounts/                  the mount points, while the program runs here
 //! ```
 
+mod closed;
 mod contents;
 mod helper;
 mod hidden;

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use nix::sys::statvfs::statvfs;
 use quorate_core::apps::definition::volumes::IMAGE;
 use quorate_platform::fs;
+use quorate_runtime_tokio::disk::promised;
+use quorate_runtime_tokio::disk::reserve::Reserve;
 use quorate_volume::account::{Account, Decision, Holding, Reading};
 use quorate_volume::promise::Terms;
-use quorate_volume_host::{Failure, Files};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -36,8 +38,9 @@ impl Record {
         mark::read_json(folder, RECORD).ok().flatten().unwrap_or_default()
     }
 
+    /// Overwrites the file in place, which needs no free space.
     pub(super) fn write(&self, folder: &Path) -> Result<()> {
-        mark::write_json(folder, RECORD, self).map_err(failed("write to", folder))
+        mark::overwrite_json(folder, RECORD, self).map_err(failed("write to", folder))
     }
 }
 
@@ -56,8 +59,8 @@ struct Disk {
 #[derive(Debug)]
 pub(super) struct Entry {
     disk: Arc<Disk>,
-    device: u64,
-    folder: PathBuf,
+    pub(super) device: u64,
+    pub(super) folder: PathBuf,
 }
 
 impl Ledger {
@@ -86,40 +89,59 @@ impl Entry {
         lock(&self.disk.account).decision(&self.folder)
     }
 
+    /// Returns the budgets of the closed replicas on its disk whose history must give way.
+    pub(super) fn closed_budgets(&self) -> BTreeMap<PathBuf, u64> {
+        lock(&self.disk.account).closed_budgets().clone()
+    }
+
     /// Measures the disk, unless that was done within `max_age`. `apps` has the applications' directories.
-    pub(super) async fn refresh(
-        &self,
-        apps: &Path,
-        files: &Files,
-        max_age: Duration,
-    ) -> Result<()> {
+    pub(super) async fn refresh(&self, apps: &Path, max_age: Duration) -> Result<()> {
         let mut read_at = self.disk.read_at.lock().await;
         if read_at.is_some_and(|at| at.elapsed() < max_age) {
             return Ok(());
         }
 
         let began = Instant::now();
-        let (apps, files, device) = (apps.to_owned(), files.clone(), self.device);
-        let reading = blocking(move || read(&apps, &files, device)).await?;
-        lock(&self.disk.account).on_reading(&reading);
+        let (apps, folder, device) = (apps.to_owned(), self.folder.clone(), self.device);
+        let reading = blocking(move || read(&apps, &folder, device)).await?;
+        let mut account = lock(&self.disk.account);
+        account.on_reading(&reading);
+        promised::set(device, account.unwritten_bytes());
         *read_at = Some(began);
         Ok(())
     }
 }
 
-fn read(apps: &Path, files: &Files, device: u64) -> Result<Reading<PathBuf>> {
-    let before = files.space().map_err(Failure::from)?;
+/// Returns the directory that each application below `apps` would have for a replica of its volumes.
+pub(super) fn volume_folders(apps: &Path) -> Result<impl Iterator<Item = PathBuf>> {
+    let apps = fs::read_dir(apps).map_err(failed("list", apps))?;
+    Ok(apps.flatten().map(|app| app.path().join("database").join(IMAGE)))
+}
+
+/// Returns the size and the free space of the disk of `folder`, in bytes.
+#[allow(clippy::useless_conversion, reason = "the integer types differ between platforms")]
+fn measure(folder: &Path) -> Result<(u64, u64)> {
+    let disk =
+        statvfs(folder).map_err(|error| failed("measure the disk of", folder)(error.into()))?;
+    let bytes = |blocks| u64::from(blocks) * u64::from(disk.fragment_size());
+    Ok((bytes(disk.blocks()), bytes(disk.blocks_available())))
+}
+
+/// Measures the disk with the number `device`, which has the folder `inside`.
+fn read(apps: &Path, inside: &Path, device: u64) -> Result<Reading<PathBuf>> {
+    let (total, free_before) = measure(inside)?;
+    let reserve = apps.parent().map(Reserve::in_directory).filter(|it| it.is_on(device));
+    let reserved = reserve.map_or(0, |it| it.bytes());
     let mut volumes = BTreeMap::new();
-    for app in fs::read_dir(apps).map_err(failed("list", apps))?.flatten() {
-        let folder = app.path().join("database").join(IMAGE);
+    for folder in volume_folders(apps)? {
         if fs::metadata(&folder).is_ok_and(|it| it.dev() == device) {
             volumes.insert(folder.clone(), holding(&folder));
         }
     }
 
     // A file that grows or goes meanwhile must not count both as held and as free.
-    let free = before.free.min(files.space().map_err(Failure::from)?.free);
-    Ok(Reading { total: before.total, free, volumes })
+    let free = free_before.min(measure(inside)?.1);
+    Ok(Reading { total, free, reserved, volumes })
 }
 
 /// A file that cannot be examined counts as lost space, like a seed.

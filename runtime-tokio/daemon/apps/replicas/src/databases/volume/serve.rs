@@ -11,7 +11,7 @@ use quorate_volume::Options;
 use quorate_volume_host::Volume;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::ledger::Record;
 use super::scrub::Pass;
@@ -41,7 +41,16 @@ impl ReplicaTask {
     /// Keeps a volume's replica open until it fails or is closed on request.
     pub(super) async fn serve_volume(&self, lock: &Arc<File>) -> Result<()> {
         let opening = next_opening();
-        let running = StopOnDrop(self.open_volume(lock, opening).await?);
+        let opened = self.open_volume(lock, opening).await;
+        if opened.is_err() {
+            // Opening needs free space, which the history may have.
+            let entry = self.node_context.ledger.entry(&self.spec.folder)?;
+            if let Err(error) = entry.shorten_closed(&self.node_context.folder).await {
+                debug!(app = %self.spec.app, %error, "cannot shorten the volumes' history");
+            }
+        }
+
+        let running = StopOnDrop(opened?);
         let volume = &running.0;
         volume.claim_share().await?;
 

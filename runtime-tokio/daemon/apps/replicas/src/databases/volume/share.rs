@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_volume::account::Decision;
-use quorate_volume::promise::{Local, Mounted, Terms, inviting_notes};
+use quorate_volume::promise::{Local, Mounted, Rounds, Terms, inviting_notes};
 use quorate_volume::retention::Reach;
 use quorate_volume_host::Failure;
 use tokio::sync::watch;
@@ -25,13 +25,13 @@ const SHARE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Share {
     pub(super) entry: Entry,
     terms: watch::Sender<Terms>,
-    /// The round of the terms that the file system obeys. Invariant: `None` only while no program can use it.
-    withheld: watch::Sender<Option<u64>>,
-    /// The last completed round. It is locked during an exchange, so that offers are sent in order.
-    completed: tokio::sync::Mutex<u64>,
+    /// Its receivers are notified whenever the file system has been limited.
+    rounds: watch::Sender<Rounds>,
+    /// Locked during an exchange, so that offers are sent in order.
+    exchanging: tokio::sync::Mutex<()>,
     pub(super) reach: Mutex<Reach>,
-    /// What the disk has.
-    recorded: Mutex<Record>,
+    /// What has been written since the replica was opened. The first write creates the file while there is space.
+    recorded: Mutex<Option<Record>>,
 }
 
 impl Share {
@@ -39,10 +39,10 @@ impl Share {
         Share {
             entry,
             terms: watch::Sender::default(),
-            withheld: watch::Sender::default(),
-            completed: <_>::default(),
+            rounds: watch::Sender::default(),
+            exchanging: <_>::default(),
             reach: Mutex::new(Reach { oldest_ms: None, cut_ms: record.cut_ms }),
-            recorded: Mutex::new(record),
+            recorded: Mutex::default(),
         }
     }
 
@@ -53,16 +53,23 @@ impl Share {
 
     /// Calls `apply` with the number of bytes to which it must limit the file system.
     pub(super) fn withhold(&self, apply: impl FnOnce(u64) -> Result<()>) -> Result<()> {
-        // Mark the volume as mounted before reading the terms. While it is unmounted, every round counts as complete.
-        self.withheld.send_modify(|round| _ = round.get_or_insert(0));
+        self.change_rounds(Rounds::on_limiting);
         let terms = *self.terms.borrow();
         apply(terms.allowed)?;
-        self.withheld.send_replace(Some(terms.round));
+        self.rounds.send_modify(|rounds| rounds.on_limited(&terms));
         Ok(())
     }
 
     pub(super) fn on_unmounted(&self) {
-        self.withheld.send_replace(None);
+        self.change_rounds(Rounds::on_unmounted);
+    }
+
+    /// Notifies no receiver.
+    fn change_rounds(&self, change: impl FnOnce(&mut Rounds)) {
+        self.rounds.send_if_modified(|rounds| {
+            change(rounds);
+            false
+        });
     }
 
     /// Returns how long the disk may go unmeasured.
@@ -80,7 +87,7 @@ impl OpenVolume {
     }
 
     async fn refresh(&self, max_age: Duration) -> Result<()> {
-        self.share.entry.refresh(&self.node_context.folder, self.volume.files(), max_age).await
+        self.share.entry.refresh(&self.node_context.folder, max_age).await
     }
 
     /// Enters the replica in its disk's account, and waits for its share, so that no program starts without.
@@ -99,19 +106,18 @@ impl OpenVolume {
 
     /// Measures this node's disk, and exchanges the result with the other replicas.
     pub(super) async fn measure_space(&self) -> Result<()> {
-        let mut completed = self.share.completed.lock().await;
+        let _turn = self.share.exchanging.lock().await;
         let Decision { offer, room, allocated, holding, .. } = self.decision().await?;
         let files = self.volume.files().clone();
         let mut space = blocking(move || Ok(files.space().map_err(Failure::from)?)).await?;
         space.history = holding.history;
 
-        if self.share.withheld.borrow().is_none() {
-            *completed = self.share.terms.borrow().round;
-        }
+        let (latest, mut round) = (*self.share.terms.borrow(), 0);
+        self.share.change_rounds(|rounds| round = rounds.last_completed(&latest));
         let size = self.definition().and_then(|it| it.volume_bytes());
         let used = self.mounts.latest.borrow().as_ref().map(|it| it.usage().used);
         let mounted = used.map(|allocated| Mounted { allocated, size });
-        let local = Local { offer, round: *completed, mounted };
+        let local = Local { offer, round, mounted };
 
         let (room, terms) = self
             .call(move |replica, io| {
@@ -152,15 +158,13 @@ impl OpenVolume {
 
     /// Measures the file system after it has been limited, whenever a replica asks for that.
     async fn complete_rounds(&self) -> Result<()> {
-        let mut withheld = self.share.withheld.subscribe();
-        while withheld.changed().await.is_ok() {
-            let Some(round) = *withheld.borrow_and_update() else { continue };
+        let mut rounds = self.share.rounds.subscribe();
+        while rounds.changed().await.is_ok() {
+            let Some(round) = rounds.borrow_and_update().awaiting_measurement() else { continue };
             // A mount withholds regularly, so a failure is tried again.
             let Some(barrier) = self.mounts.barrier() else { continue };
-            if round > *self.share.completed.lock().await && barrier.pass().await.is_ok() {
-                let mut completed = self.share.completed.lock().await;
-                *completed = round.max(*completed);
-                drop(completed);
+            if barrier.pass().await.is_ok() {
+                self.share.change_rounds(|rounds| rounds.on_measured(round));
                 self.measure_space().await?;
             }
         }
@@ -171,14 +175,14 @@ impl OpenVolume {
     pub(super) async fn record_space(&self) {
         let allocated = self.share.entry.decision().to_record;
         let record = Record { allocated, cut_ms: lock(&self.share.reach).cut_ms };
-        if record == *lock(&self.share.recorded) {
+        if Some(record) == *lock(&self.share.recorded) {
             return;
         }
 
-        // On a full disk the replica must stay open, and the next call tries again.
+        // The replica must stay open even if the file cannot be created, and the next call tries again.
         let folder = self.spec.folder.clone();
         if blocking(move || record.write(&folder)).await.is_ok() {
-            *lock(&self.share.recorded) = record;
+            *lock(&self.share.recorded) = Some(record);
         }
     }
 }
