@@ -33,5 +33,6 @@ quorate_machine::bugs! {
     move_from_the_image_is_logged in volume: "the log refers to a block that the next checkpoint discards"
     moved_blocks_are_not_verified in volume: "a damaged block is moved from the journal to its place"
     parts_reach_an_earlier_version in volume: "a node that cannot read the parts of a transaction is sent them"
+    member_discards_its_contents in volume: "a member of the in-sync set that lacks room to catch up gives its contents up"
     merge_keeps_later_blocks in volume: "removing a restore point appends blocks that the earlier one has"
 }

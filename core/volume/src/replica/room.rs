@@ -217,6 +217,7 @@ impl Replica {
         let copy = self.machine.replication();
         let mut sets = copy.registered().in_sync.iter().chain([current]);
         let is_member = sets.any(|set| set.members.contains(&io.cx.me));
+        bug!(member_discards_its_contents => let is_member = false);
         let is_offered = self.rooms.paused_source(io.cx.now) == Some(current.primary)
             && current.token == copy.promised();
         // A primary does not ask a second time if it knows that discarding would not be enough.
