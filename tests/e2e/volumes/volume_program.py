@@ -50,6 +50,11 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(200, b"ok")
         return None
 
+    def do_POST(self) -> None:
+        with (HOME / self.path[1:]).open("ab") as file:
+            file.write(self.rfile.read(int(self.headers["Content-Length"])))
+        self.answer(200, b"ok")
+
     def do_DELETE(self) -> None:
         query("DELETE FROM files WHERE name = ?", self.path[1:])
         (HOME / self.path[1:]).unlink()

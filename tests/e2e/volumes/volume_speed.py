@@ -28,33 +28,38 @@ MB = 1_000_000
 
 
 @contextmanager
-def postgres(directory: Path) -> Iterator[Callable[..., float]]:
-    """Runs a server in a new directory. Yields a function that runs `pgbench`, and returns commits per second."""
+def postgres(directory: Path) -> Iterator[Callable[..., str]]:
+    """Runs a server in a new directory. Yields a function that runs `pgbench`, and returns its output."""
     tools = max(Path("/usr/lib/postgresql").glob("*/bin"))
     port = free_port()
 
     def call(tool: str, *arguments: object) -> str:
         return run(tools / tool, *arguments, user="postgres", cwd="/")
 
-    def bench(*options: object) -> float:
-        text = call("pgbench", "-h", "/tmp", "-p", port, *options, "postgres")
-        return float((re.findall(r"tps = ([\d.]+)", text) or [0])[0])
+    def bench(*options: object) -> str:
+        return call("pgbench", "-h", "/tmp", "-p", port, *options, "postgres")
 
     run("install", "-d", "-m", "700", "-o", "postgres", directory)
     call("initdb", "-A", "trust", directory)
     call("pg_ctl", "-D", directory, "-l", directory / "log", "-o", f"-p {port} -k /tmp -h ''", "start")
     try:
-        bench("-i", "-s", 8, "-q")
         yield bench
     finally:
         call("pg_ctl", "-D", directory, "stop")
 
 
 def compare(name: str, plain: Path, volume: Path, *options: object) -> None:
+    def rate(bench: Callable[..., str]) -> float:
+        return float(re.findall(r"tps = ([\d.]+)", bench(*options, "-T", 4))[0])
+
     with postgres(plain) as alone, postgres(volume) as replicated:
-        rounds = [(alone(*options, "-T", 4), replicated(*options, "-T", 4)) for _ in range(ROUNDS)]
+        for bench in (alone, replicated):
+            bench("-i", "-s", 8, "-q")
+        rounds = [(rate(alone), rate(replicated)) for _ in range(ROUNDS)]
+
     for system, values in zip(("plain disk", "volume"), zip(*rounds, strict=True), strict=True):
         report(name, system, statistics.median(values), "commits/s")
+    report(f"{name}: share of the plain rate", "volume", statistics.median(b / a for a, b in rounds), "")
 
 
 def commits(binary: Path) -> None:
