@@ -43,7 +43,7 @@ pub(crate) struct Mirror {
     pub(crate) is_loaded: bool,
     pub(crate) sets: InSyncSets,
     me: NodeId,
-    /// The lease under which the mirror last showed this node as up.
+    /// The lease of this node's features, which a host publishes as soon as it starts.
     pub(crate) own_lease: Option<u64>,
 }
 
@@ -153,6 +153,10 @@ impl Mirror {
             Change::Deleted { key } => (key, None),
             Change::Name { .. } => return None,
         };
+        if node_of_features_key(key) == Some(self.me) {
+            self.own_lease = item.and_then(|it| it.lease);
+        }
+
         // The agent lets a change wait for a running release, and an operator force a stop. The placer
         // carries out the deploys.
         let below_app = key.strip_prefix(APPS.as_bytes());
@@ -165,7 +169,6 @@ impl Mirror {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));
             }
-            Some(Key::Up(node)) if node == self.me => self.own_lease = item.and_then(|it| it.lease),
             None if !is_for_agent => return None,
             _ => {}
         }

@@ -78,16 +78,8 @@ pub struct Supervisor {
     is_forced: bool,
     /// When the last successful renewal or report is too old to show that there is a quorum.
     trusts_view_until: Time,
-    startup: Startup,
-}
-
-/// How far the view has come since the node started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Startup {
-    Loading,
-    /// The node has found applications in its copy of the registry, which may be outdated.
-    Returning,
-    Done,
+    /// Whether the view has been current since the node started. Until then it replays the past.
+    has_caught_up: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,7 +149,7 @@ impl Supervisor {
             shutdown: None,
             is_forced: false,
             trusts_view_until: Time::ZERO,
-            startup: Startup::Loading,
+            has_caught_up: false,
         }
     }
 
@@ -262,8 +254,7 @@ impl Supervisor {
 
         // The view is current once it has a write of this process.
         let is_current = self.presence.lease().is_some_and(|it| self.mirror.own_lease == Some(it));
-        if is_current && self.startup == Startup::Returning {
-            self.startup = Startup::Done;
+        if is_current && !core::mem::replace(&mut self.has_caught_up, true) {
             step.to_agent.push_back(agent::Command::Returned { presence_ttl_ms: PRESENCE_TTL_MS });
         }
     }
@@ -359,15 +350,9 @@ impl Supervisor {
 
         let mut events = Events::<Agent>::default();
         let was_placer = self.agent.is_placer();
-        let is_load =
-            self.mirror.is_loaded && matches!(input, Input::Command(agent::Command::Loaded(_)));
         self.agent.handle(step.cx, input, &mut events);
         if was_placer != self.agent.is_placer() {
             changed = Changed::All;
-        }
-        if is_load && self.startup == Startup::Loading {
-            let has_apps = self.view().apps().next().is_some();
-            self.startup = if has_apps { Startup::Returning } else { Startup::Done };
         }
 
         // The applications see the new view before they get the events that follow from it.

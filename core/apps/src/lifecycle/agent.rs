@@ -184,7 +184,7 @@ pub enum Command {
         /// When the request was sent.
         sent: Time,
     },
-    /// The node has restarted, and its view is current for the first time.
+    /// The view is current for the first time since the node started.
     Returned {
         /// How long a node's reports outlast it, in milliseconds.
         presence_ttl_ms: u64,

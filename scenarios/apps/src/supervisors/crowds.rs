@@ -1,12 +1,14 @@
 //! Many singletons start together: on busy machines, and after a power cut.
 
 use quorate_core::apps::lifecycle::gathering::GATHER_MS;
+use quorate_core::apps::record::features_key;
+use quorate_core::supervisor::Command;
 use quorate_sim::{ensure, require};
 use serde_json::json;
 
 use super::drills;
 use super::operator::{TTL_MS, definition};
-use super::world::{Checked, World};
+use super::world::{Checked, World, id, name};
 use crate::fuzz::Check;
 
 pub(super) const DRILLS: &[Check] = drills![
@@ -31,7 +33,7 @@ fn install(world: &mut World) -> Checked {
     world.add_zone(3);
     // A node takes part only once there is an application, and would be missed by the first plan.
     world.create(0, definition("idle", json!({})), None);
-    world.app = super::world::name("idle");
+    world.app = name("idle");
     world.edit(0, |app| app.stopped = true);
     world.wait(1_000)?;
 
@@ -92,6 +94,12 @@ fn overload(world: &mut World) -> Checked {
     come_to_rest(world, 60_000, 2 * COUNT)
 }
 
+/// Starts a node as the daemon does.
+fn boot(world: &mut World, node: usize) {
+    world.boot(node);
+    world.tell(node, Command::Publish(features_key(id(node)), Some(b"[]".into())));
+}
+
 /// Cuts the power, and starts two nodes in any order. Returns the third.
 fn restore_quorum(world: &mut World) -> Checked<usize> {
     world.crash_zone(0);
@@ -100,11 +108,17 @@ fn restore_quorum(world: &mut World) -> Checked<usize> {
 
     let first = world.rng.below(3) as usize;
     let second = (first + 1 + world.rng.below(2) as usize) % 3;
-    world.boot(first);
+    world.forget_registry(first);
+    boot(world, first);
     let apart_ms = world.rng.below(20_000);
     world.wait(apart_ms)?;
-    world.boot(second);
+    world.forget_registry(second);
+    boot(world, second);
+    world.wait(300)?;
+
     world.set_quorum(0, true);
+    world.set_lagging(first, false);
+    world.set_lagging(second, false);
     Ok(3 - first - second)
 }
 
@@ -113,7 +127,7 @@ fn power_cut(world: &mut World) -> Checked {
     let last = restore_quorum(world)?;
     let late_ms = world.rng.below(GATHER_MS - 500);
     world.wait(late_ms)?;
-    world.boot(last);
+    boot(world, last);
 
     come_to_rest(world, TTL_MS.saturating_sub(late_ms) + 1_500, 2 * COUNT)?;
     require("each node gets its applications back", &vec![COUNT / 3; 3], &loads(world))
@@ -137,7 +151,8 @@ fn failover_after_a_restart(world: &mut World) -> Checked {
     world.crash(next);
     world.crash(last);
     world.wait(500)?;
-    world.revive();
+    boot(world, next);
+    boot(world, last);
     world.wait(TTL_MS + 1_500)?;
 
     world.crash(primary);

@@ -133,6 +133,11 @@ impl World {
         self.notify(node);
     }
 
+    /// Empties a node's own copy of the registry until it stops lagging, as after a start without a snapshot.
+    pub(in crate::supervisors) fn forget_registry(&mut self, node: usize) {
+        self.nodes[node].membership.stale = Some(Registry::default());
+    }
+
     pub(in crate::supervisors) fn set_quorum(&mut self, zone: usize, has_quorum: bool) {
         let site = &mut self.sites[zone];
         site.leaderless_us += site.leaderless_since.map_or(0, |since| self.now.since_us(since));
