@@ -54,7 +54,7 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     content_reads streams_thin apps ring ring_data services databases database_operators \
     directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
     node_stores node_storage node_updates node_deploys zone_switchover events etcd_backend collections \
-    backup_pauses volumes volume_power_cuts volume_catch_up volume_damage";
+    backup_pauses volumes volume_power_cuts volume_catch_up volume_damage volume_journal";
 
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {

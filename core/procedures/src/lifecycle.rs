@@ -65,3 +65,14 @@ pub async fn perform<C: Connection, E>(
     registry.replace_app(name, next).await?;
     Ok(was_stopped)
 }
+
+/// Replaces the running programs on a node's own behalf. Unlike an operator, it starts nothing that was stopped.
+pub async fn restart_if_running<C: Connection, E>(
+    registry: &Registry<C>,
+    name: &Name,
+) -> Result<(), Error<E>> {
+    let next = |existing: Option<App>, revision| {
+        Ok(App { build: revision, ..existing.ok_or(Refusal::Missing)? })
+    };
+    registry.replace_app(name, next).await.map(drop)
+}

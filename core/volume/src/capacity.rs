@@ -41,6 +41,13 @@ impl Space {
     pub fn growth(&self, current: u64, size: Option<u64>, limit: u64) -> Option<u64> {
         (size_for(limit) > current).then(|| self.file_system_bytes(size).max(size_for(limit)))
     }
+
+    /// Returns whether the program must be restarted for that growth. Growing a mounted file system needs a
+    /// capability that many nodes lack, and a restart is worth it only when writes would soon fail.
+    #[must_use]
+    pub fn needs_restart(&self, current: u64, usage: Usage, size: Option<u64>, limit: u64) -> bool {
+        is_nearly_full(usage.used, usage.capacity()) && self.growth(current, size, limit).is_some()
+    }
 }
 
 /// A mounted file system's figures, in bytes.
@@ -100,5 +107,19 @@ mod tests {
         assert!((GB..2 * GB).contains(&small));
         assert_eq!(disk.growth(small, Some(GB), GB), None);
         assert!(disk.growth(small, Some(5 * GB), 5 * GB).unwrap() > 5 * GB);
+    }
+
+    #[test]
+    fn a_program_is_restarted_once_and_only_for_space_that_it_needs() {
+        let disk = Space { total: 10 * GB, ..Space::default() };
+        let first = disk.file_system_bytes(None);
+        let [half, full] = [5, 9].map(|it| Usage { used: it * GB, free: (10 - it) * GB });
+        assert!(!disk.needs_restart(first, full, None, disk.total));
+
+        let larger = Space { total: 100 * GB, ..disk };
+        assert!(!larger.needs_restart(first, half, None, 90 * GB));
+        assert!(larger.needs_restart(first, full, None, 90 * GB));
+        let grown = larger.growth(first, None, 90 * GB).unwrap();
+        assert!(!larger.needs_restart(grown, full, None, larger.total));
     }
 }

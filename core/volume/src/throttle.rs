@@ -19,8 +19,11 @@ const FAR_TOO_SLOW: u64 = 4;
 const LIMIT_BYTES: (u64, u64) = (16 << 10, 16 << 20);
 /// The limit before any sync has measured the link. It has room for a database's commit.
 const FIRST_LIMIT_BYTES: u64 = 64 << 10;
-/// Data counts as piling up from this fraction of the limit. A sync proves at most this multiple of its size.
+/// Data counts as piling up from this fraction of the limit.
 const HEADROOM: u64 = 4;
+/// A sync proves at most this multiple of its size, with and without replies that wait. The pauses make a sync
+/// carry about the fraction above, so the limit rises only if these are more.
+const PROVEN_FACTORS: (u64, u64) = (8, 32);
 /// Pause after a sync that has carried much, in microseconds. It doubles with each that has not.
 const SHORTEST_PAUSE_US: u64 = 2_000;
 /// The pause of a quiet volume, after which it is only examined, and not synced.
@@ -121,7 +124,8 @@ impl Pace {
         let is_confirmed =
             core::mem::replace(&mut self.was_slow, is_slow) || sync_us > FAR_TOO_SLOW * target_us;
         let carried = |took_us: u64| sample.bytes.saturating_mul(target_us) / took_us.max(1);
-        let proven = carried(sample.span_us).min(sample.bytes.saturating_mul(HEADROOM));
+        let factor = if self.replied_at.is_some() { PROVEN_FACTORS.0 } else { PROVEN_FACTORS.1 };
+        let proven = carried(sample.span_us).min(sample.bytes.saturating_mul(factor));
         let limit = match is_slow {
             // A small, slow sync does not measure the link's rate. Nor does one that has met a checkpoint.
             true if sample.bytes < LIMIT_BYTES.0 || !is_confirmed => self.limit,
@@ -212,6 +216,16 @@ mod tests {
 
         pace.on_reply(Time::ZERO);
         assert!(upload(&mut pace, 5, link).0 < MOMENT_US + 2_000);
+    }
+
+    #[test]
+    fn the_limit_rises_although_each_sync_carries_only_a_part_of_it() {
+        let mut pace = with_replies();
+        for _ in 0..30 {
+            let bytes = pace.limit() / HEADROOM;
+            sync(&mut pace, bytes, (200, 2_000_000_000));
+        }
+        assert_eq!(pace.limit(), LIMIT_BYTES.1);
     }
 
     #[test]

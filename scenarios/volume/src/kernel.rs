@@ -102,7 +102,8 @@ impl Kernel {
         self.number = self.number.wrapping_add(1);
 
         let mut requests: Vec<Request> = steps.into_iter().map(Request::Step).collect();
-        for other in [Request::WriteBack, Request::WriteBack, Request::Flush] {
+        let pause = Request::Pause(rng.below(60));
+        for other in [Request::WriteBack, Request::WriteBack, Request::Flush, pause] {
             if rng.one_in(3) {
                 requests.insert(rng.below(requests.len() as u64) as usize, other);
             }

@@ -124,6 +124,7 @@ impl Volumes {
         let outcome = match request.clone() {
             Request::Transaction => return self.begin_transaction(cx),
             Request::WriteBack => return self.write_back(cx).and(None),
+            Request::Pause(left) => return left.checked_sub(1).map(Request::Pause),
             Request::Step(step) => self.take_step(&step, cx)?,
             Request::Read(sectors) => self.read(session, state, sectors, cx)?,
             Request::Write(sectors) => {

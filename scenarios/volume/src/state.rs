@@ -66,6 +66,8 @@ pub(crate) enum Request {
     /// It writes a block of one to its place.
     WriteBack,
     Step(Step),
+    /// It does nothing for this many events.
+    Pause(u64),
 }
 
 /// One of the kernel's writes.

@@ -76,8 +76,7 @@ class FullDisks(Case):
                 self.site.run(1, "reg", "txn", "--then", f"delete {'k' * 60_000}{number}")
             self.assertLess(self.reserve_bytes(1), reserved)
             self.site.run(1, "delete", "unneeded")
-            # A full disk has no room for what the program wrote after its last reply.
-            self.site.run(2, "app", "stop", "--force", NAME)
+            self.site.run(2, "app", "stop", NAME)
 
             for machine in self.lan.machines:
                 self.site.kill(machine)

@@ -17,6 +17,9 @@ use crate::kernel;
 /// The files that are open for as long as the replica is.
 const PERMANENT: [File; 6] =
     [File::Image, File::Checksums, File::Index, File::Checkpoint, File::Log(0), File::Log(1)];
+/// A log has at least this much allocated beyond its end, in bytes. So a program can still delete files and
+/// stop after another process has filled the disk.
+const LOG_LEAD_BYTES: u64 = 1 << 20;
 
 /// The [`Disk`] of a replica. Each thread has a clone.
 #[derive(Clone, Debug)]
@@ -56,10 +59,17 @@ impl Files {
         for file in PERMANENT {
             files.permanent.insert(file, open(&files.path(file), true).map_err(failed(file))?);
         }
+        [File::Log(0), File::Log(1)].into_iter().for_each(|log| files.allocate_lead(log, 0));
+
         // The directory and the two above it may be new too.
         let sync = |directory: &Path| fs::File::open(directory)?.sync_all();
         directory.ancestors().take(4).try_for_each(sync).map_err(failed(File::Checkpoint))?;
         Ok(files)
+    }
+
+    fn allocate_lead(&self, log: File, end: u64) {
+        // Without it, a full disk fails the next write instead of a later one.
+        let _ = kernel::allocate(&self.permanent[&log], end..end + 2 * LOG_LEAD_BYTES);
     }
 
     /// Returns the path of a file.
@@ -174,7 +184,12 @@ impl Disk for Files {
     }
 
     fn write(&mut self, file: File, offset: u64, data: &[u8]) -> Result<(), Error> {
-        self.create(file)?.write_all_at(data, offset).map_err(failed(file))
+        self.create(file)?.write_all_at(data, offset).map_err(failed(file))?;
+        let end = offset + data.len() as u64;
+        if matches!(file, File::Log(_)) && offset / LOG_LEAD_BYTES != end / LOG_LEAD_BYTES {
+            self.allocate_lead(file, end);
+        }
+        Ok(())
     }
 
     fn punch(&mut self, range: Range<u64>) -> Result<(), Error> {

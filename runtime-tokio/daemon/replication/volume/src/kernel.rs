@@ -29,6 +29,16 @@ pub(crate) fn punch(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(rustix::fs::fallocate(file, mode, range.start, range.end - range.start)?)
 }
 
+/// Allocates a range, without extending the file.
+pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<()> {
+    Ok(rustix::fs::fallocate(
+        file,
+        FallocateFlags::KEEP_SIZE,
+        range.start,
+        range.end - range.start,
+    )?)
+}
+
 pub(crate) fn evict(file: &File, range: Range<u64>) {
     // It is only advice.
     let _ = rustix::fs::fadvise(

@@ -4,7 +4,7 @@
 //! - `replica` implements the trait that it shares with databases.
 //! - `serve` keeps it open; `links` connects it to the other replicas; `report` publishes its status.
 //! - `operations` executes the supervisor's operations; `mount` and `syncs` keep the file system mounted
-//!   and synced, through the processes of `helper`.
+//!   and synced, through the processes of `helper`; `growth` enlarges it.
 //! - `history` records restore points; `contents` creates, restores, imports, exports and archives.
 //! - `ledger` measures the disk for its account; `share` exchanges the offers of space; `closed` shortens
 //!   the history of a closed replica.
@@ -17,6 +17,7 @@
 
 mod closed;
 mod contents;
+mod growth;
 mod helper;
 mod hidden;
 mod history;

@@ -14,6 +14,10 @@ pub(crate) fn punch(_: &File, _: Range<u64>) -> io::Result<()> {
     Err(Unsupported.into())
 }
 
+pub(crate) fn allocate(_: &File, _: Range<u64>) -> io::Result<()> {
+    Err(Unsupported.into())
+}
+
 pub(crate) fn evict(_: &File, _: Range<u64>) {}
 
 pub(crate) fn sync_file_system(_: &File) -> io::Result<()> {

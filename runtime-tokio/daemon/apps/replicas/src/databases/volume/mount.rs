@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::syncs::{Barrier, Syncer};
 use super::{OpenVolume, Result, VolumeError, blocking, failed, helper, lock};
@@ -231,6 +231,7 @@ impl OpenVolume {
         }
         helper::run(binary, &Task::Bind { root: root.clone(), volumes, owner }).await?;
 
+        let bytes = read_superblock(&device).await?.map_or(u64::MAX, |it| it.bytes);
         let trim = superblock.is_some_and(|it| it.is_unclean).then(|| Task::Trim(root.clone()));
         let task = Task::Sync { image, root, paths };
         let (mut syncer, barrier) = Syncer::new(binary.clone(), task, Arc::clone(&device));
@@ -238,7 +239,8 @@ impl OpenVolume {
 
         *lock(&self.mounts.barrier) = Some(barrier);
         let stop = CancellationToken::new();
-        let task = task::spawn(self.clone().attend(syncer, trim, definition, stop.clone()));
+        let task =
+            task::spawn(self.clone().attend(syncer, trim, (definition, bytes), stop.clone()));
         Ok(Mounted { device, stop, task })
     }
 
@@ -317,28 +319,12 @@ impl OpenVolume {
         Ok(superblock)
     }
 
-    /// Grows the file system in `image`, if `size` was raised or the disks have become larger.
-    pub(super) async fn grow_if_due(
-        &self,
-        image: &Path,
-        superblock: Option<Superblock>,
-        definition: &Definition,
-    ) -> Result<()> {
-        let space = self.space.borrow().0;
-        let limit = self.limit(Some(definition));
-        let growth =
-            superblock.and_then(|it| space.growth(it.bytes, definition.volume_bytes(), limit));
-        let Some(bytes) = growth else { return Ok(()) };
-        info!(app = %self.spec.app, bytes, "growing the volumes' file system");
-        helper::run(&self.node_context.binary, &Task::Grow(image.to_owned(), bytes)).await
-    }
-
-    /// Syncs and adjusts the mounted file system until `stop`. It also performs `trim`.
+    /// Syncs and adjusts the mounted file system of `bytes` until `stop`. It also performs `trim`.
     async fn attend(
         self,
         mut syncer: Syncer,
         trim: Option<Task>,
-        definition: Arc<Definition>,
+        (definition, bytes): (Arc<Definition>, u64),
         stop: CancellationToken,
     ) {
         let mut trimmer = trim.map(|task| helper::spawn(&self.node_context.binary, &task));
@@ -365,10 +351,11 @@ impl OpenVolume {
             }
         };
 
+        let grow = self.restart_when_outgrown(bytes, &definition);
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            ((), ()) = async { tokio::join!(trim, adjust) } => {}
+            _ = async { tokio::join!(trim, adjust, grow) } => {}
             error = syncer.serve(&self.mounts.latest) => self.outputs.fail(error.to_string()),
         }
 
