@@ -17,7 +17,7 @@ from circles import after_item, close, tokens
 
 ACCEPTED = Path("tests/lint/unsimulated.txt")
 # The number of its entries. Never raise it.
-ACCEPTED_COUNT = 118
+ACCEPTED_COUNT = 117
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,11 @@ use crate::tree::{Leaf, leaf_of};
 /// what it replaces.
 pub(crate) const DISCARD_WEIGHT: usize = BLOCK_BYTES / 4;
 
+/// Maximum number of blocks in one call to the disk. A larger buffer would leave the processor's cache, and
+/// be mapped anew for each leaf.
+const RUN_BLOCKS: usize = 64;
+quorate_machine::limit!(RUN_BLOCKS: usize, 1..=4);
+
 /// A leaf with its new checksums, and the data of its changed blocks. Zeros have no data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DirtyLeaf {
@@ -63,7 +68,7 @@ impl DirtyLeaf {
             **left + 1 == **right && before.is_empty() == after.is_empty()
         };
         let mut buffer = Vec::new();
-        for run in blocks.chunk_by(continues) {
+        for run in blocks.chunk_by(continues).flat_map(|run| run.chunks(RUN_BLOCKS::get())) {
             let start = offset_of(*run[0].0);
             buffer.clear();
             run.iter().for_each(|(_, data)| buffer.extend_from_slice(data));

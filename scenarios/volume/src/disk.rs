@@ -63,6 +63,8 @@ pub(crate) struct SimDisk {
     files: BTreeMap<File, Stored>,
     /// The number of writes and fsyncs that succeed before all operations fail.
     pub(crate) fuse: Option<u32>,
+    /// The number of reads, writes and fsyncs so far.
+    pub(crate) operations: u64,
     /// Whether writes that need a new sector fail.
     pub(crate) is_full: bool,
     /// The free space that it reports while something else takes the rest, in bytes.
@@ -71,6 +73,7 @@ pub(crate) struct SimDisk {
 
 impl SimDisk {
     fn burn(&mut self, file: File) -> Result<(), Error> {
+        self.operations += 1;
         match &mut self.fuse {
             Some(0) => return Err(Error::Io(file, "the machine has stopped".to_owned())),
             Some(left) => *left -= 1,
@@ -120,6 +123,7 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn read(&mut self, file: File, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
+        self.operations += 1;
         buffer.fill(0);
         let Some(stored) = self.files.get(&file) else { return Ok(()) };
         let end = offset + buffer.len() as u64;

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_machine::{Cx, WallTime};
+use quorate_machine::{Cx, NodeId, WallTime};
 use quorate_replication::Message::{Append, Stands};
 use quorate_sim::{View, ms};
 use quorate_volume::{
@@ -166,10 +166,7 @@ impl Volumes {
         let activity = match event {
             Event::Wake(opening, activity) if opening == self.nodes[cx.node()].opening => activity,
             Event::Wake(..) => return,
-            Event::Message(from, message) => {
-                self.call(cx, |open, io| open.replica.on_message(io, from, message));
-                return;
-            }
+            Event::Message(from, message) => return self.on_message(from, message, cx),
             Event::Link(peer, up) => {
                 self.call(cx, |open, io| open.replica.on_link(io, peer, up));
                 return;
@@ -193,6 +190,17 @@ impl Volumes {
                     open.replica.on_synced(io, sync)
                 });
             }
+        }
+    }
+
+    fn on_message(&mut self, from: NodeId, message: Message, cx: &mut Host<'_>) {
+        let node = &self.nodes[cx.node()];
+        let is_light = node.open.as_ref().is_some_and(|open| open.replica.is_light(&message));
+        let before = node.disk.operations;
+
+        self.call(cx, |open, io| open.replica.on_message(io, from, message));
+        if is_light && self.nodes[cx.node()].disk.operations != before {
+            cx.fail("a message that any thread may deliver must not touch the disk");
         }
     }
 

@@ -237,6 +237,9 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let operate = async |action| {
         drop(lifecycle::perform::<_, Failed>(&world.registry(0), name, action).await);
     };
+    let outgrow = async || {
+        drop(lifecycle::restart_if_running::<_, Failed>(&world.registry(0), name).await);
+    };
     let fault_period = rng.any(&[15, 60, 300]);
     let mut tasks = Tasks::default();
     let mut number = 0;
@@ -250,6 +253,8 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             site.borrow_mut().crash(world, node);
         } else if world.one_in(150) {
             tasks.spawn(NODES, operate(rng.any(&[Action::Start, Action::Restart, Action::Stop])));
+        } else if world.one_in(500) {
+            tasks.spawn(NODES, outgrow());
         } else if world.one_in(5) && !(0..NODES).any(|it| tasks.runs_on(it)) {
             number += 1;
             tasks.spawn(

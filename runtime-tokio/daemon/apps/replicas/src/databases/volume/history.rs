@@ -127,7 +127,7 @@ impl OpenVolume {
 
     pub(super) async fn sync_if_mounted(&self) -> Result<()> {
         let Some(barrier) = self.mounts.barrier() else { return Ok(()) };
-        barrier.pass().await
+        barrier.sync().await
     }
 
     pub(super) async fn record_point(&self) -> Result<()> {

@@ -163,7 +163,7 @@ impl OpenVolume {
             let Some(round) = rounds.borrow_and_update().awaiting_measurement() else { continue };
             // A mount withholds regularly, so a failure is tried again.
             let Some(barrier) = self.mounts.barrier() else { continue };
-            if barrier.pass().await.is_ok() {
+            if barrier.sync().await.is_ok() {
                 self.share.change_rounds(|rounds| rounds.on_measured(round));
                 self.measure_space().await?;
             }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_core::machine::Time;
@@ -33,11 +34,20 @@ fn now() -> Time {
 pub struct Barrier {
     requests: mpsc::Sender<oneshot::Sender<()>>,
     device: Arc<Live>,
+    /// Whether a client has waited since the syncer last looked.
+    has_replies: Arc<AtomicBool>,
 }
 
 impl Barrier {
-    /// Completes after a sync that begins after the first poll.
+    /// Completes after a sync that begins after the first poll. Large writes are then slowed for a while, so
+    /// that the next client waits little.
     pub fn pass(&self) -> impl Future<Output = Result<()>> + Send + use<> {
+        self.has_replies.store(true, Ordering::Relaxed);
+        self.sync()
+    }
+
+    /// Like [`pass`](Self::pass), for the node's own work, which can wait.
+    pub(super) fn sync(&self) -> impl Future<Output = Result<()>> + Send + use<> {
         let requests = self.requests.clone();
         async move {
             let (reply, passed) = oneshot::channel();
@@ -61,6 +71,7 @@ pub(super) struct Syncer {
     helper: Option<(Child, BufReader<ChildStdout>)>,
     requests: mpsc::Receiver<oneshot::Sender<()>>,
     device: Arc<Live>,
+    has_replies: Arc<AtomicBool>,
     pace: Pace,
     /// The limit that the kernel has been given.
     limit: Option<u64>,
@@ -71,10 +82,25 @@ pub(super) struct Syncer {
 impl Syncer {
     pub(super) fn new(binary: PathBuf, task: Task, device: Arc<Live>) -> (Syncer, Barrier) {
         let (sender, requests) = mpsc::channel(MAX_WAITING);
-        let barrier = Barrier { requests: sender, device: Arc::clone(&device) };
+        let has_replies = Arc::<AtomicBool>::default();
+        let barrier = Barrier {
+            requests: sender,
+            device: Arc::clone(&device),
+            has_replies: Arc::clone(&has_replies),
+        };
         let pace = Pace::default();
         (
-            Syncer { binary, task, helper: None, requests, device, pace, limit: None, used: 0 },
+            Syncer {
+                binary,
+                task,
+                helper: None,
+                requests,
+                device,
+                has_replies,
+                pace,
+                limit: None,
+                used: 0,
+            },
             barrier,
         )
     }
@@ -85,6 +111,10 @@ impl Syncer {
 
     /// Syncs, and adjusts the limit on unflushed data to how long that has taken.
     async fn sync_by(&mut self, request: Request) -> Result<Synced> {
+        if self.has_replies.swap(false, Ordering::Relaxed) {
+            self.pace.on_reply(now());
+        }
+
         let began = Instant::now();
         let synced = self.ask(request).await?;
         self.pace.on_synced(now(), began.elapsed().as_micros() as u64, self.device.take_sample());
@@ -168,7 +198,6 @@ impl FileSystem for Serving<'_> {
             let until = self.due.min(Instant::now() + pause);
             let arrival = self.syncer.requests.recv_many(&mut waiting, MAX_WAITING);
             if timeout_at(until, arrival).await.is_ok() {
-                self.syncer.pace.on_reply(now());
                 break Ok(Request::Commit);
             }
             match self.syncer.has_writer().await {
