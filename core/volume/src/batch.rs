@@ -31,8 +31,8 @@ pub(crate) struct Batch {
     pub(crate) leaves: BTreeMap<u32, DirtyLeaf>,
     /// A measure of its memory and of the work to write it, in bytes.
     pub(crate) weight: usize,
-    /// Whether it has a block that is not from a change in the log.
-    pub(crate) has_unlogged: bool,
+    /// The number of its blocks that repair damaged ones. The log does not have those.
+    pub(crate) repairs: u64,
 }
 
 impl Batch {

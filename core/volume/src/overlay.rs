@@ -103,7 +103,7 @@ impl Overlay {
         let mut logged = Vec::new();
         for it in body.moves() {
             let Some(data) = self.source(disk, it)? else { return Ok(None) };
-            let is_logged = !self.active.has_unlogged && self.active.block(it.from).is_some();
+            let is_logged = self.active.repairs == 0 && self.active.block(it.from).is_some();
             bug!(move_from_the_image_is_logged => let is_logged = true);
             match is_logged {
                 true => logged.push((*it, data)),

@@ -414,7 +414,9 @@ impl Replica {
     /// Starts a checkpoint if one is due, and the jobs that need the image to have every change.
     fn start_jobs(&mut self, io: &mut Io<'_>) {
         let is_closing = self.closing == Closing::Requested;
-        let is_wanted = !self.snapshots.is_empty() || self.replacing.is_queued();
+        let is_wanted = !self.snapshots.is_empty()
+            || self.replacing.is_queued()
+            || self.overlay.active.repairs > 0;
         let is_dirty = self.log.bytes() > 0 || !self.overlay.active.leaves.is_empty();
         let is_due = is_closing || self.is_full() || is_wanted && is_dirty;
 

@@ -32,7 +32,7 @@ const SCRUB_BLOCKS: u32 = LEAF_BLOCKS / 4;
 pub struct Damage {
     /// The number of blocks and of leaves of checksums that were repaired.
     pub repaired: u64,
-    /// The number of blocks that no replica has supplied yet.
+    /// The number of blocks that no replica has supplied yet, or that the image does not have yet.
     pub unrepaired: u64,
 }
 
@@ -79,7 +79,12 @@ impl Replica {
     #[must_use]
     pub fn damage(&self) -> Damage {
         let repaired = self.repairs.repaired + self.overlay.repaired_leaves;
-        Damage { repaired, unrepaired: self.repairs.wanted.len() as u64 }
+        let batches = [Some(&self.overlay.active), self.overlay.frozen.as_deref()];
+        let unwritten = batches.into_iter().flatten().map(|batch| batch.repairs).sum::<u64>();
+        Damage {
+            repaired: repaired - unwritten,
+            unrepaired: self.repairs.wanted.len() as u64 + unwritten,
+        }
     }
 
     /// Returns the blocks that the next step of a scrub reads from `block` on, or `None` at the end.
@@ -210,9 +215,9 @@ impl Replica {
         if is_wanted {
             self.repairs.wanted.remove(&block);
             self.repairs.repaired += 1;
-            // It needs no log entry: after a crash the damage is found again.
+            // It needs no log entry, because it counts only after the checkpoint that it starts.
             self.overlay.put(io.disk, block, sum, data)?;
-            self.overlay.active.has_unlogged = true;
+            self.overlay.active.repairs += 1;
         }
         Ok(())
     }
