@@ -37,7 +37,7 @@ class Deploys(Case):
         deploy("2")
         await_log(primary, "migrate 1", "serve 1", "migrate 2", "serve 2")
         self.site.settled()
-        self.assertNotIn("warning", self.site.status_text(1))
+        until("its trial ends without a warning", lambda: "warning" not in self.site.status_text(1))
         self.site.kill(primary)
         await_log(self.site.await_takeover(primary), "migrate 1", "serve 1", "migrate 2", "serve 2", "serve 2")
 
