@@ -13,6 +13,7 @@ const MAGIC: u32 = 0xef53;
 const STATE_HAS_ERRORS: u32 = 2;
 const FEATURE_RECOVER: u32 = 4;
 const FEATURE_64BIT: u32 = 0x80;
+const FEATURE_ENCRYPTION: u32 = 0x1_0000;
 const FEATURE_METADATA_CHECKSUMS: u32 = 0x400;
 /// Offset of the superblock's copy of the extent tree of the journal.
 const JOURNAL_TREE: usize = 0x10c;
@@ -82,11 +83,13 @@ impl Extents {
 pub struct Superblock {
     /// The size of the file system, in bytes.
     pub bytes: u64,
+    /// The unit in which it allocates space, in bytes.
+    pub cluster_bytes: u64,
     /// Whether the kernel has found an inconsistency, which `e2fsck` must repair.
     pub has_errors: bool,
     /// Whether it was not unmounted. The discards of the space that it had freed last are then lost.
     pub is_unclean: bool,
-    /// Where the journal is, if it has the volume's blocks and the format that [`jbd2`] reads.
+    /// Where the journal is, if it has every write, the volume's blocks, and the format that [`jbd2`] reads.
     pub(crate) journal: Option<Extents>,
 }
 
@@ -104,12 +107,15 @@ impl Superblock {
         // With checksums in the file system, the kernel always writes the journal's third kind of tags.
         let is_known =
             block_bytes == BLOCK_BYTES as u64 && word(0x64)? & FEATURE_METADATA_CHECKSUMS != 0;
-        let journal = Extents::read(word, blocks).filter(|_| is_known);
+        // The data of an encrypted file bypasses the journal, so a commit is not all that an fsync waits for.
+        let has_all_writes = word(0x60)? & FEATURE_ENCRYPTION == 0;
+        let journal = Extents::read(word, blocks).filter(|_| is_known && has_all_writes);
+        let cluster_bytes = 1_024_u64.checked_shl(word(0x1c)?)?.max(block_bytes);
 
         let has_errors = (magic_and_state >> 16) & STATE_HAS_ERRORS != 0;
         let is_valid = magic_and_state & 0xffff == MAGIC && bytes <= MAX_VOLUME_BYTES;
         let is_unclean = word(0x60)? & FEATURE_RECOVER != 0;
-        is_valid.then_some(Superblock { bytes, has_errors, is_unclean, journal })
+        is_valid.then_some(Superblock { bytes, cluster_bytes, has_errors, is_unclean, journal })
     }
 }
 
@@ -119,13 +125,17 @@ mod tests {
 
     /// Returns the journal of a file system of 384 MiB, with these words as its extent tree.
     fn journal(block_shift: u32, tree: &[u32]) -> Option<Extents> {
+        superblock(&[(0x18, block_shift)], tree).journal
+    }
+
+    fn superblock(others: &[(usize, u32)], tree: &[u32]) -> Superblock {
         let mut block = [0; 4_096];
-        let fields = [(0x04, 98_304), (0x18, block_shift), (0x38, MAGIC), (0x64, 0x46b)];
+        let fields = [(0x04, 98_304), (0x18, 2), (0x38, MAGIC), (0x64, 0x46b)];
         let tree = tree.iter().enumerate().map(|(at, word)| (JOURNAL_TREE + 4 * at, *word));
-        for (at, word) in fields.into_iter().chain(tree) {
+        for (at, word) in fields.into_iter().chain(others.iter().copied()).chain(tree) {
             block[OFFSET + at..][..4].copy_from_slice(&word.to_le_bytes());
         }
-        Superblock::read(&block).expect("it is a superblock").journal
+        Superblock::read(&block).expect("it is a superblock")
     }
 
     #[test]
@@ -146,5 +156,7 @@ mod tests {
         assert_eq!(journal(2, &[0x2_f30a, 4, 0, 0, 10, 500, 11, 5, 100]), None, "a hole");
         assert_eq!(journal(2, &[0x1_f30a, 4, 0, 0, 10, 98_300]), None, "beyond the end");
         assert_eq!(journal(2, &[]), None);
+        let encrypted = superblock(&[(0x60, FEATURE_ENCRYPTION)], &[0x1_f30a, 4, 0, 0, 10, 500]);
+        assert_eq!(encrypted.journal, None);
     }
 }

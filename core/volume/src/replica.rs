@@ -14,14 +14,14 @@ use alloc::vec::Vec;
 
 use quorate_machine::{Cx, Effect, Input, Machine, NodeId, Time, earliest};
 use quorate_replication::local::{ReplicaCommand, ReplicaEvent, ReplicaMachine, ReplicaProgress};
-use quorate_replication::{Event, History, MAX_PEERS, Position, Record, ReplicaState};
+use quorate_replication::{Event, MAX_PEERS, Position, Record, ReplicaState};
 
 use crate::body::Body;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, Error};
 use crate::job::{Done, Job, Point, Report, Snapshot, Work};
 use crate::log::{Entry, Log, LogSync};
-use crate::message::{Message, Request, Response};
+use crate::message::Message;
 use crate::overlay::Overlay;
 use crate::tree::Totals;
 use device::Device;
@@ -208,14 +208,7 @@ impl Replica {
                 let message = self.unless_partial(io.cx.now, message);
                 self.step(io, Input::Message { from, message })?;
             }
-            Message::Request(id, Request::Open) => {
-                self.snapshots.retain(|it| !matches!(it, Snapshot::Peer(of, ..) if *of == from));
-                match self.exists() {
-                    true => self.snapshots.push(Snapshot::Peer(from, id, History::default())),
-                    false => io.send(from, Message::Response(id, Response::Failed)),
-                }
-            }
-            Message::Request(id, request) => io.start(Work::Request(from, id, request)),
+            Message::Request(id, request) => self.on_request(io, from, id, request),
             Message::Response(id, response) => self.on_response(io, from, id, response),
             Message::Want(block, sum) => self.on_want(io, from, block, sum)?,
             Message::Have(block, data) => self.on_have(io, block, data)?,

@@ -48,6 +48,7 @@ class Growth(Case):
 
         primary = self.site.settled()
         self.assertEqual(os.statvfs(self.site.mount_point(primary)).f_bsize, 1024)
+        self.assertLess(shutil.disk_usage(self.site.mount_point(primary)).free, DISK_BYTES - 48 * MB)
         self.put(primary, "new")
         self.site.kill(primary)
         self.assert_intact(self.site.await_takeover(primary))

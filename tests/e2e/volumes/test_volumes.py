@@ -323,6 +323,19 @@ class SmallDisks(Case):
         self.assertEqual(self.site.settled(), primary)
         self.assert_intact(primary)
 
+    def test_a_returning_standby_that_cannot_hold_the_volume_receives_none_of_it(self) -> None:
+        self.start()
+        self.site.kill(2)
+        primary = self.site.await_takeover(2)
+        for number in range(4):
+            self.put(primary, f"file{number}", 100 * MB)
+
+        self.site.start(2)
+        until("it is left out", lambda: "has no space for the volumes" in self.site.status_text(1))
+        # A transfer would have taken the whole disk by then.
+        time.sleep(5)
+        self.assertLess((self.site.replica(2) / "image").stat().st_blocks * 512, 10 * MB)
+
 
 class Clusters(unittest.TestCase):
     """Each cluster is one node."""

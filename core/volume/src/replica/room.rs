@@ -9,13 +9,13 @@ use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId, Time};
 use quorate_replication::local::ReplicaCommand;
-use quorate_replication::{InSync, Record};
+use quorate_replication::{History, InSync, Record};
 
 use super::{Closing, Io, Replica};
 use crate::disk::Error;
-use crate::job::Spare;
+use crate::job::{Snapshot, Spare, Work};
 use crate::log::Entry;
-use crate::message::Message;
+use crate::message::{Message, Request, Response};
 
 /// The room that a standby needs beyond what the volume uses, in bytes. It covers the writes until the
 /// next report. One that was set aside needs twice as much.
@@ -37,6 +37,10 @@ pub(super) struct Rooms {
     aside: BTreeMap<NodeId, Time>,
     /// Since when each member has lacked room. Invariant: each is in `of_peers`.
     doubted: BTreeMap<NodeId, Time>,
+    /// The standbys whose rooms this primary has considered. Invariant: each is in `of_peers`.
+    judged: Vec<NodeId>,
+    /// The ID of the transfer that each of the others has requested.
+    waiting: BTreeMap<NodeId, u64>,
     /// That of the smallest member which writes need.
     pub(super) needed_spare: Option<Spare>,
     /// The member whose room is the volume's limit, unless this replica's is.
@@ -51,6 +55,8 @@ impl Rooms {
     pub(super) fn on_link(&mut self, peer: NodeId, up: bool) {
         self.aside.remove(&peer);
         self.doubted.remove(&peer);
+        self.judged.retain(|judged| *judged != peer);
+        self.waiting.remove(&peer);
         self.paused.take_if(|(source, _)| *source == peer);
         if !up {
             self.of_peers.remove(&peer);
@@ -77,6 +83,7 @@ impl Rooms {
             self.aside
                 .keys()
                 .chain(self.doubted.keys())
+                .chain(&self.judged)
                 .all(|peer| self.of_peers.contains_key(peer)),
             "only a connected standby is set aside"
         );
@@ -136,6 +143,9 @@ impl Replica {
         let best = needed.last().map_or(own, |(room, _)| own.min(*room));
         let demand = Demand { used, best, is_short: needed.len() < wanted };
         self.sort_standbys(io, demand, &members, needed.len())?;
+        for (peer, id) in core::mem::take(&mut self.rooms.waiting) {
+            self.on_request(io, peer, id, Request::Open);
+        }
 
         // A replacement may use some of the reserve that a room leaves out.
         self.rooms.needed_spare = needed.last().map(|(room, node)| Spare {
@@ -187,7 +197,34 @@ impl Replica {
             }
             self.step(io, Input::Link { peer, up })?;
         }
+
+        self.rooms.judged = self.rooms.of_peers.keys().copied().filter(|_| is_primary).collect();
         Ok(())
+    }
+
+    /// Handles a request of a transfer. A standby that cannot hold the volume would only fill its disk with a
+    /// part of it, so one outside the in-sync set gets nothing before its room is known.
+    pub(super) fn on_request(&mut self, io: &mut Io<'_>, from: NodeId, id: u64, request: Request) {
+        let copy = self.machine.replication();
+        let is_outside = copy.writes_under().is_some()
+            && copy.peers().any(|peer| *peer == from)
+            && copy.registered().in_sync.as_ref().is_some_and(|set| !set.members.contains(&from));
+        let is_unknown = is_outside && !self.rooms.judged.contains(&from);
+
+        if request == Request::Open {
+            self.rooms.waiting.remove(&from);
+            self.snapshots.retain(|it| !matches!(it, Snapshot::Peer(of, ..) if *of == from));
+        }
+
+        let failed = Message::Response(id, Response::Failed);
+        match request {
+            Request::Close => io.start(Work::Request(from, id, request)),
+            _ if self.rooms.aside.contains_key(&from) => io.send(from, failed),
+            Request::Open if !self.exists() => io.send(from, failed),
+            Request::Open if is_unknown => _ = self.rooms.waiting.insert(from, id),
+            Request::Open => self.snapshots.push(Snapshot::Peer(from, id, History::default())),
+            request => io.start(Work::Request(from, id, request)),
+        }
     }
 
     /// Returns the standbys that this primary excludes from replication, because they lack space.

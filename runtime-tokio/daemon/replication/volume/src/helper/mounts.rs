@@ -23,8 +23,8 @@ const JOURNALS_MAPPINGS: (u32, u32) = (5, 10);
 /// Time that the kernel gets to record an error in the superblock, and the interval at which that is read.
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 const MARK_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The number of blocks that ext4 withholds by default, for metadata that cannot fail.
-const MIN_RESERVED_BLOCKS: u64 = 4_096;
+/// What ext4 withholds by default, for metadata that cannot fail, in bytes.
+const MIN_RESERVED_BYTES: u64 = 16 << 20;
 
 /// Returns the file of the loop device that is mounted at `root`.
 fn loop_device(root: &Path) -> Result<PathBuf> {
@@ -103,11 +103,11 @@ fn set_dirty_limit(device: &str, bytes: Option<u64>) {
 
 /// Makes the file system on the loop device with this minor number refuse its last `bytes` to everyone.
 /// It does not touch the mount.
-pub fn withhold(device: u32, bytes: u64) -> io::Result<()> {
+pub fn withhold(device: u32, bytes: u64, cluster_bytes: u64) -> io::Result<()> {
     let name = fs::read_link(format!("/sys/dev/block/7:{device}"))?;
     let setting = Path::new("/sys/fs/ext4").join(name.file_name().unwrap_or_default());
-    let blocks = (bytes / BLOCK_BYTES as u64).max(MIN_RESERVED_BLOCKS);
-    fs::write(setting.join("reserved_clusters"), blocks.to_string())
+    let clusters = bytes.max(MIN_RESERVED_BYTES) / cluster_bytes;
+    fs::write(setting.join("reserved_clusters"), clusters.to_string())
 }
 
 /// Writes all dirty data of a mount to its device, and flushes that.

@@ -231,16 +231,16 @@ impl OpenVolume {
         }
         helper::run(binary, &Task::Bind { root: root.clone(), volumes, owner }).await?;
 
-        let bytes = read_superblock(&device).await?.map_or(u64::MAX, |it| it.bytes);
+        let mounted = read_superblock(&device).await?.ok_or(VolumeError::Unmounted)?;
         let trim = superblock.is_some_and(|it| it.is_unclean).then(|| Task::Trim(root.clone()));
         let task = Task::Sync { image, root, paths };
         let (mut syncer, barrier) = Syncer::new(binary.clone(), task, Arc::clone(&device));
-        self.adjust(&syncer.sync().await?, &definition)?;
+        self.adjust(&syncer.sync().await?, &definition, mounted)?;
 
         *lock(&self.mounts.barrier) = Some(barrier);
         let stop = CancellationToken::new();
         let task =
-            task::spawn(self.clone().attend(syncer, trim, (definition, bytes), stop.clone()));
+            task::spawn(self.clone().attend(syncer, trim, (definition, mounted), stop.clone()));
         Ok(Mounted { device, stop, task })
     }
 
@@ -319,12 +319,12 @@ impl OpenVolume {
         Ok(superblock)
     }
 
-    /// Syncs and adjusts the mounted file system of `bytes` until `stop`. It also performs `trim`.
+    /// Syncs and adjusts the mounted file system until `stop`. It also performs `trim`.
     async fn attend(
         self,
         mut syncer: Syncer,
         trim: Option<Task>,
-        (definition, bytes): (Arc<Definition>, u64),
+        (definition, superblock): (Arc<Definition>, Superblock),
         stop: CancellationToken,
     ) {
         let mut trimmer = trim.map(|task| helper::spawn(&self.node_context.binary, &task));
@@ -343,7 +343,7 @@ impl OpenVolume {
             loop {
                 let _ = timeout(ADJUST_INTERVAL, terms.changed()).await;
                 let Some(synced) = self.mounts.latest.borrow().clone() else { continue };
-                let error = self.adjust(&synced, &definition).err();
+                let error = self.adjust(&synced, &definition, superblock).err();
                 let warning = error.map(|why| {
                     format!("the volumes may offer more space than their replicas have: {why}")
                 });
@@ -351,7 +351,7 @@ impl OpenVolume {
             }
         };
 
-        let grow = self.restart_when_outgrown(bytes, &definition);
+        let grow = self.restart_when_outgrown(superblock.bytes, &definition);
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
@@ -369,11 +369,17 @@ impl OpenVolume {
     }
 
     /// Withholds the free space that the volumes may not use.
-    fn adjust(&self, synced: &Synced, definition: &Definition) -> Result<()> {
+    fn adjust(
+        &self,
+        synced: &Synced,
+        definition: &Definition,
+        superblock: Superblock,
+    ) -> Result<()> {
         let limit = self.limit(Some(definition));
         self.share.withhold(|allowed| {
             let bytes = synced.usage().withheld(allowed.min(limit));
-            withhold(synced.device, bytes).map_err(failed("write to", "/sys/fs/ext4".as_ref()))
+            withhold(synced.device, bytes, superblock.cluster_bytes)
+                .map_err(failed("write to", "/sys/fs/ext4".as_ref()))
         })
     }
 
