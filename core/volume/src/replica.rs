@@ -184,6 +184,9 @@ impl Replica {
 
     /// Handles the start or the end of a connection to another replica.
     pub fn on_link(&mut self, io: &mut Io<'_>, peer: NodeId, up: bool) -> Result<(), Error> {
+        // The peer sends some changes only once it knows the room.
+        self.rooms.own.filter(|_| up).into_iter().for_each(|own| io.send(peer, Message::Room(own)));
+
         self.step(io, Input::Link { peer, up })?;
         self.rooms.on_link(peer, up);
         if !up {

@@ -130,7 +130,7 @@ class FullDisks(Case):
 
         def put() -> bytes:
             command = [BINARY, "--data", self.site.data(standby), "put", "long", "-"]
-            done = subprocess.run(command, input=os.urandom(60 * MB), capture_output=True, check=False)
+            done = subprocess.run(command, input=os.urandom(120 * MB), capture_output=True, check=False)
             return done.stderr if done.returncode else b"stored"
 
         self.assertIn(b"not enough free disk space", put())

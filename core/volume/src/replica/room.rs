@@ -33,6 +33,8 @@ const PAUSE_MS: u64 = 1_500;
 pub(super) struct Rooms {
     /// The size that the image of each connected replica can reach.
     pub(super) of_peers: BTreeMap<NodeId, u64>,
+    /// What this replica has last told them.
+    pub(super) own: Option<u64>,
     /// When each standby was set aside. Invariant: each is in `of_peers`.
     aside: BTreeMap<NodeId, Time>,
     /// Since when each member has lacked room. Invariant: each is in `of_peers`.
@@ -128,6 +130,7 @@ impl Replica {
     /// volume takes `used`, it also decides which standbys are set aside. Returns the size that the
     /// replicas which a write needs can reach. All are in bytes.
     pub fn share_room(&mut self, io: &mut Io<'_>, own: u64, used: u64) -> Result<u64, Error> {
+        self.rooms.own = Some(own);
         let copy = self.machine.replication();
         let linked = copy.peers().chain(self.rooms.aside.keys());
         linked.for_each(|peer| io.send(*peer, Message::Room(own)));

@@ -246,9 +246,10 @@ impl Replica {
         self.rooms.of_peers.get(&peer).map(|room| *room == inviting_notes(*room))
     }
 
+    /// A peer that has just connected is not waited for, or the members would have to fetch a large transaction.
     fn may_send_parts(&self) -> bool {
         let mut peers = self.machine.replication().peers().peekable();
-        peers.peek().is_some() && peers.all(|peer| self.reads_parts(*peer) == Some(true))
+        peers.peek().is_some() && peers.all(|peer| self.reads_parts(*peer) != Some(false))
     }
 
     /// Returns what a peer is sent for `message`. One of 0.3.0 that connects after a part has been made compares
