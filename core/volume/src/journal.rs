@@ -93,7 +93,7 @@ impl Journal {
 
     /// Returns the blocks of the journal after its superblock.
     pub(crate) fn ring(&self) -> Vec<Range<u32>> {
-        self.extents().map(|it| it.ranges_from(1)).unwrap_or_default()
+        self.extents().map_or_default(|it| it.ranges_from(1))
     }
 
     /// Decides about the next block that is written.

@@ -129,7 +129,7 @@ class FullDisks(Case):
         )
 
         def put() -> bytes:
-            command = [BINARY, "--data", self.site.data(standby), "put", "long", "-"]
+            command = [str(BINARY), "--data", str(self.site.data(standby)), "put", "long", "-"]
             done = subprocess.run(command, input=os.urandom(120 * MB), capture_output=True, check=False)
             return done.stderr if done.returncode else b"stored"
 

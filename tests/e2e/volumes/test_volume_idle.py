@@ -33,6 +33,6 @@ class Idle(Case):
         self.delete(primary, "deleted")
         self.site.start(standby)
         self.site.settled()
-        export = ["app", "volume", "export", NAME, "--to", self.home / "file", "--path", "deleted"]
+        export = ["app", "volume", "export", NAME, "--to", str(self.home / "file"), "--path", "deleted"]
         self.site.run(standby, *export, "--at", then)
         self.assertEqual((self.home / "file").read_bytes(), body)
