@@ -61,6 +61,18 @@ impl Volumes {
         cx.mark("bit flipped");
     }
 
+    /// Damages a block that waits in the image for its commit. Random flips seldom meet one.
+    pub(crate) fn flip_in_journal(&mut self, cx: &mut Host<'_>) -> Option<()> {
+        self.victim(cx)?;
+        let disk = &mut self.nodes[cx.node()].disk;
+        let mut sectors = disk.sectors(File::Image);
+        sectors.retain(|offset| jbd2::is_in_ring((offset / BLOCK_BYTES as u64) as u32));
+
+        let sector = *cx.rng().pick(&sectors)?;
+        disk.flip(File::Image, sector, cx.rng().below(8));
+        Some(())
+    }
+
     pub(crate) fn delete(&mut self, cx: &mut Host<'_>) {
         if let Some(file) = self.victim(cx) {
             self.nodes[cx.node()].doomed = Some(file);

@@ -129,7 +129,8 @@ impl Volumes {
         let is_member = self.registry.members().any(|member| *member == context.me);
         if damaged.is_some() || node.has_existed && !replica.exists() {
             cx.mark(if replica.exists() { "checksums rebuilt" } else { "replica lost" });
-            if self.bad_disk != Some(cx.node()) {
+            let was_known = node.awaits_repair && damaged == Some(File::Image);
+            if self.bad_disk != Some(cx.node()) && !was_known {
                 return cx.fail(format!("a crash must not be taken for damage to {damaged:?}"));
             }
         }
@@ -260,6 +261,7 @@ impl Volumes {
         let Some(open) = &mut node.open else { return };
         let replica = &open.replica;
         node.has_existed |= replica.exists() && replica.begin_sync().is_none();
+        node.awaits_repair = replica.damage().unrepaired > 0;
         if replica.damage().repaired > 0 {
             cx.mark("damage repaired");
         }

@@ -32,13 +32,13 @@ fn step(block: u32, data: Vec<u8>, effect: Effect) -> Request {
 
 impl Kernel {
     /// Returns it with the writes of a mount.
-    pub(crate) fn mount(rng: &mut Rng) -> (Kernel, [Request; 2]) {
+    pub(crate) fn mount(rng: &mut Rng) -> (Kernel, [Request; 3]) {
         let head = 1 + rng.below(u64::from(JOURNAL_BLOCKS) - 1) as u32;
         let number = (rng.below(100) as u32).wrapping_sub(20);
         let kernel = Kernel { head, number, ..Kernel::default() };
         let first = step(0, jbd2::file_system_superblock(), Effect::None);
         let tail = kernel.write_tail();
-        (kernel, [first, tail])
+        (kernel, [first, tail, Request::Transaction])
     }
 
     /// Returns whether the file system would make this request without its journal.
@@ -85,6 +85,8 @@ impl Kernel {
         blocks.push(jbd2::commit(self.number));
         self.transactions.push_back((self.head, self.number, blocks.len() as u32));
 
+        let read_back =
+            Vec::from_iter(updates.keys().map(|block| Request::Read(sectors_of(*block))));
         let mut steps = Vec::new();
         for data in blocks {
             steps.push(Step { block: jbd2::block_at(self.head), data, effect: Effect::None });
@@ -108,7 +110,7 @@ impl Kernel {
                 requests.insert(rng.below(requests.len() as u64) as usize, other);
             }
         }
-        tail.into_iter().chain(requests).collect()
+        tail.into_iter().chain(requests).chain(read_back).collect()
     }
 
     /// Records a write, and returns the blocks and stamps that it changes for a recovery.
@@ -182,6 +184,10 @@ impl Volumes {
 
     /// Writes one block, and returns the outcome.
     pub(crate) fn take_step(&mut self, step: &Step, cx: &mut Host<'_>) -> Option<Outcome> {
+        if matches!(step.effect, Effect::Commit(..)) && cx.rng().one_in(8) {
+            self.flip_in_journal(cx);
+        }
+
         let program = self.program(cx)?;
         let (session, mut state, mut kernel) =
             (program.session, program.state, program.kernel.clone()?);

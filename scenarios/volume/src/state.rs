@@ -33,6 +33,8 @@ pub(crate) struct Node {
     pub(crate) doomed: Option<File>,
     /// Whether the replica has reported that it has contents.
     pub(crate) has_existed: bool,
+    /// Whether its image had a damaged block when it was last open. A sound disk gets one by catching up.
+    pub(crate) awaits_repair: bool,
     /// The highest fencing token under which the replica has answered a primary.
     pub(crate) answered: u64,
 }
@@ -125,8 +127,11 @@ impl Program {
         self.queue.is_empty() && self.flushes.is_empty()
     }
 
-    /// Flushes the last writes.
+    /// Flushes the last writes. After the mount's transaction it begins no more: with small limits, each takes many transfers.
     pub(crate) fn finish(&mut self) {
+        if self.kernel.as_ref().is_some_and(|kernel| kernel.has_committed) {
+            self.queue.retain(|request| !matches!(request, Request::Transaction));
+        }
         if self.is_idle() && !self.is_flushed {
             self.queue.push_back(Request::Flush);
         }
