@@ -182,7 +182,7 @@ impl Replica {
             &mut padded
         };
 
-        let outcome = self.read_blocks(io, blocks.clone(), whole)?;
+        let outcome = self.read_as_written(io, blocks.clone(), whole)?;
         if outcome == Outcome::Done && blocks.contains(&0) {
             self.device.journal.on_first_block(whole);
         }
@@ -215,7 +215,7 @@ impl Replica {
             return Err(Error::Journal);
         } else {
             let mut whole = vec![0; blocks.len() * BLOCK_BYTES];
-            match self.read_blocks(io, blocks.clone(), &mut whole)? {
+            match self.read_as_written(io, blocks.clone(), &mut whole)? {
                 Outcome::Done => whole[skipped..skipped + data.len()].copy_from_slice(data),
                 outcome => return Ok(outcome),
             }
@@ -329,6 +329,24 @@ impl Replica {
         bytes >= MAX_UNREPLICATED_BYTES::get() || self.is_full()
     }
 
+    /// Reads whole blocks as the kernel has written them, including those that are held back from the volume.
+    fn read_as_written(
+        &mut self,
+        io: &mut Io<'_>,
+        blocks: Range<u32>,
+        buffer: &mut [u8],
+    ) -> Result<Outcome, Error> {
+        let outcome = self.read_blocks(io, blocks.clone(), buffer)?;
+        for (block, target) in blocks.zip(buffer.chunks_mut(BLOCK_BYTES)) {
+            self.device
+                .journal
+                .held(block)
+                .into_iter()
+                .for_each(|data| target.copy_from_slice(data));
+        }
+        Ok(outcome)
+    }
+
     /// Reads whole blocks, and starts the repair of those that are damaged.
     pub(super) fn read_blocks(
         &mut self,
@@ -346,13 +364,7 @@ impl Replica {
             for block in run.iter().copied() {
                 let staged = self.device.piece.blocks.get(&block).map(|(_, data)| data);
                 let target = &mut buffer[place(block)..place(block + 1)];
-                match self
-                    .device
-                    .journal
-                    .held(block)
-                    .or(staged)
-                    .or_else(|| self.overlay.block(block))
-                {
+                match staged.or_else(|| self.overlay.block(block)) {
                     Some(data) if !data.is_empty() => target.copy_from_slice(data),
                     None if leaf.get(block) != 0 => stored.push((block, leaf.get(block))),
                     _ => target.fill(0),

@@ -148,6 +148,9 @@ impl Store {
                 self.merge_step(disk)
             }
             Some(Surplus::Between { earlier, point }) if point < in_use && self.merge.is_none() => {
+                // After a crash of the process, an earlier attempt's header may only be in the page cache.
+                // This attempt would then have nothing to commit before it removes the source.
+                disk.sync(File::Undo(earlier))?;
                 let into = Writer::open(disk, earlier, &self.points[&earlier]);
                 into.map(|into| self.merge = Some(Merge { into, from: point, offset: START }))
             }
