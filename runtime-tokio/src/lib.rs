@@ -33,6 +33,8 @@ pub mod rollout;
 pub mod scrub;
 pub mod task;
 pub mod trace;
+#[cfg(feature = "rollout")]
+pub mod web;
 
 pub use node::Node;
 

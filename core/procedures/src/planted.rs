@@ -25,4 +25,7 @@ quorate_machine::bugs! {
     job_runs_at_every_start in procedures: "a job runs whenever its program starts, without a claim"
     order_is_not_claimed in procedures: "several nodes order one certificate at once"
     sharing_overwrites_a_new_value in procedures: "a node that passes a secret on brings its previous value back"
+    paused_sender_continues in procedures: "a node that was paused sends a notification after its successor has sent later ones"
+    refused_message_counts_as_sent in procedures: "a notification that its webhook has refused is not sent again"
+    flapping_is_not_damped in procedures: "a check that keeps failing and passing sends two notifications each time"
 }

@@ -4,9 +4,11 @@
 //! .quorate/secret/value/NAME       a Sealed
 //! .quorate/secret/recipient/NODE   the public key of a node that needs all secrets
 //! .quorate/secret/ingress/NODE     the public key of a node that needs only the certificates
+//! .quorate/secret/notifier/NODE    the public key of any node, once there is a webhook
 //! ```
 //!
-//! The ingress keeps its certificates here too, under names with a colon, which no user's secret has.
+//! The ingress keeps its certificates here too, under names with a colon, which no user's secret has. So do
+//! the [notifications](crate::notifications) their webhooks, which every node reads, since any may have to send.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -32,6 +34,9 @@ pub const VALUES: &str = ".quorate/secret/value/";
 const RECIPIENTS: &str = ".quorate/secret/recipient/";
 /// Version 0.3 ignores these keys, and so does not give such a node every secret.
 const INGRESSES: &str = ".quorate/secret/ingress/";
+const NOTIFIERS: &str = ".quorate/secret/notifier/";
+/// The prefix of the names of the secrets that have a webhook.
+pub const WEBHOOKS: &str = "notify:";
 
 /// Which secrets a node needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +70,7 @@ pub struct Known {
     secrets: BTreeMap<String, (Sealed, Vec<u8>)>,
     recipients: BTreeMap<NodeId, NodeId>,
     ingresses: BTreeMap<NodeId, NodeId>,
+    notifiers: BTreeMap<NodeId, NodeId>,
 }
 
 impl Known {
@@ -83,7 +89,8 @@ impl Known {
     #[must_use]
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         let readers = self.all().flat_map(|(_, sealed)| sealed.readers());
-        readers.chain(self.recipients.keys().chain(self.ingresses.keys()).copied()).collect()
+        let asking = [&self.recipients, &self.ingresses, &self.notifiers];
+        readers.chain(asking.into_iter().flat_map(BTreeMap::keys).copied()).collect()
     }
 
     /// Returns whether any node needs only the certificates.
@@ -117,6 +124,8 @@ impl Known {
             update(&mut self.recipients, node);
         } else if let Some(node) = key.strip_prefix(INGRESSES).and_then(id) {
             update(&mut self.ingresses, node);
+        } else if let Some(node) = key.strip_prefix(NOTIFIERS).and_then(id) {
+            update(&mut self.notifiers, node);
         }
     }
 }
@@ -129,7 +138,20 @@ pub fn key(name: &str) -> String {
 
 /// Reads all secrets.
 pub async fn load(cluster: &impl Connection, read: Read) -> Result<Known, ClusterError> {
-    let (_, items) = cluster.list_keys(PREFIX, read).await?;
+    load_from(cluster, PREFIX, read).await
+}
+
+/// Reads only the secrets that have a webhook.
+pub async fn load_webhooks(cluster: &impl Connection, read: Read) -> Result<Known, ClusterError> {
+    load_from(cluster, &key(WEBHOOKS), read).await
+}
+
+async fn load_from(
+    cluster: &impl Connection,
+    prefix: &str,
+    read: Read,
+) -> Result<Known, ClusterError> {
+    let (_, items) = cluster.list_keys(prefix, read).await?;
     let mut known = Known::default();
     items.iter().for_each(|item| known.take(&item.key, Some(&item.value)));
     Ok(known)
@@ -154,11 +176,12 @@ async fn register(
     let me = identity.id();
     let public = identity.newest().can_agree().then(|| identity.newest().id());
     let lists = [
-        (RECIPIENTS, &known.recipients, Needs::All),
-        (INGRESSES, &known.ingresses, Needs::Certificates),
+        (RECIPIENTS, &known.recipients, needs == Needs::All),
+        (INGRESSES, &known.ingresses, needs == Needs::Certificates),
+        (NOTIFIERS, &known.notifiers, known.all().any(|(name, _)| name.starts_with(WEBHOOKS))),
     ];
-    for (prefix, listed, kind) in lists {
-        let wanted = public.filter(|_| needs == kind);
+    for (prefix, listed, belongs) in lists {
+        let wanted = public.filter(|_| belongs);
         if listed.get(&me).copied() == wanted {
             continue;
         }
@@ -188,6 +211,8 @@ pub async fn share(
     recipients.insert(identity.id(), identity.newest().id());
     let mut with_ingresses = known.ingresses.clone();
     with_ingresses.extend(recipients.clone());
+    let mut with_notifiers = known.notifiers.clone();
+    with_notifiers.extend(recipients.clone());
     // Only a node that keeps a secret takes it from an ingress, which may be its last running reader.
     let mut excluded = removed.to_vec();
     if needs == Needs::All {
@@ -195,7 +220,9 @@ pub async fn share(
     }
 
     for (name, (sealed, bytes)) in &known.secrets {
-        let shared = if name.contains(':') || certificates.contains(name) {
+        let shared = if name.starts_with(WEBHOOKS) {
+            sealed.shared(identity, &with_notifiers, removed)
+        } else if name.contains(':') || certificates.contains(name) {
             sealed.shared(identity, &with_ingresses, removed)
         } else {
             sealed.shared(identity, &recipients, &excluded)

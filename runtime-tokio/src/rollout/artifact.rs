@@ -75,7 +75,7 @@ pub enum ArtifactError {
     Source(String),
     /// The HTTP download failed.
     #[error(transparent)]
-    Http(#[from] super::http::HttpError),
+    Http(#[from] crate::web::http::HttpError),
 }
 
 /// The local store of fetched artifacts and backups, with the path at which artifacts are

@@ -34,10 +34,10 @@ use tracing::warn;
 use super::artifact::{ArtifactError, Depot};
 use super::command::{self, MARK, Ran};
 use super::host::{Job, RolloutDelegate};
-use super::http;
 use super::settings::{Settings, Source};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::random::random_u64;
+use crate::web::http;
 
 /// Bounds on the delay before a failed fetch is retried, in milliseconds. The delay doubles each
 /// time.

@@ -34,12 +34,10 @@ mod backlog;
 pub mod command;
 mod executor;
 pub mod host;
-mod http;
 pub mod keys;
 mod publisher;
 pub mod relay;
 mod relays;
-pub mod roots;
 pub mod settings;
 pub mod store;
 

@@ -8,6 +8,7 @@ mod commands;
 mod instants;
 mod jobs;
 mod new_node;
+mod notifications;
 mod records;
 mod releases;
 mod restores;
@@ -23,7 +24,7 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 13] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 14] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
     procedure_commands "versions are deployed and applied during earlier deploys, and to a stopped application" [];
@@ -37,6 +38,7 @@ pub(crate) static SCENARIOS: [Named; 13] = scenarios! { "procedures", Functions;
     procedure_backup_parts "a backup copies databases from replicas that fail in the middle" ["complete", "incomplete"];
     procedure_undos "failed release commands are undone, while nodes crash or lose the lock, and clients and an operator write" *undos::MARKS;
     procedure_instants "a database goes back in time with a volume or files, which have restore points of their own" [];
+    procedure_notify "checks fail, recover and flap, while the node that tells the webhooks crashes or pauses, and requests fail" ["told"];
 };
 
 fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
@@ -53,6 +55,14 @@ fn procedure_undos(seed: u64) -> (Functions, Plan<Case>) {
 
 fn procedure_instants(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, |rng, _| instants::check(rng), 20)
+}
+
+fn procedure_notify(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(
+        seed,
+        |rng, mark| notifications::check(rng, mark).and_then(|()| secrets::check_webhooks(rng)),
+        1,
+    )
 }
 
 fn procedure_commands(seed: u64) -> (Functions, Plan<Case>) {

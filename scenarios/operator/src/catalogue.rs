@@ -226,6 +226,8 @@ const UNUSED: &[&str] = &[
     "token owner",
     // It takes etcd's flags in place of `--data`. The operator uses `up --etcd`.
     "etcd",
+    // They need a webhook's server.
+    "notify",
     // It needs the kernel's FUSE.
     "mount",
     // They work on local files, without a node.

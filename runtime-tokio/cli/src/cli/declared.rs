@@ -18,6 +18,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("gc", "Free space on a mirror (garbage collection)"),
     ("join-token", "Manage reusable tokens with which new nodes join unattended"),
     ("node", "Inspect, drain, cordon and label nodes"),
+    ("notify", "Be told of failures in Slack, Discord, ntfy or by any webhook"),
     ("reg lease", "Manage leases; keys attached to a lease are deleted when it expires"),
     ("secret", "Set the passwords and keys that applications receive"),
     ("service", "Register and find services (service discovery)"),

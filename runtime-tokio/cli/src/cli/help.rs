@@ -22,7 +22,7 @@ type Group = (&'static str, &'static [&'static str]);
 const COMMON_GROUPS: &[Group] = &[
     ("Getting started", &["setup", "deploy", "status", "console"]),
     ("Applications", &["logs", "exec", "rollback", "restore", "env", "app"]),
-    ("Servers", &["server", "node", "context", "backup", "doctor", "audit"]),
+    ("Servers", &["server", "node", "context", "backup", "notify", "doctor", "audit"]),
 ];
 
 /// The commands that `quorate help all` adds.

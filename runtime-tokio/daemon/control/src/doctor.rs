@@ -42,7 +42,7 @@ pub(super) async fn checks(
     trust_disk: bool,
     resources: &mut peers::Resources,
 ) -> Result<Vec<CheckDoc>, Failure> {
-    let checks = Box::pin(run_checks(handles, trust_disk, resources));
+    let checks = Box::pin(run_checks(handles, trust_disk, Some(resources)));
     let checks = match trust_disk {
         // This changes files, and must not be interrupted.
         true => check_all_disks(handles).and_then(|()| checks.map(Ok)).await,
@@ -51,16 +51,25 @@ pub(super) async fn checks(
     checks.unwrap_or_else(|failure| Ok(vec![CheckDoc::fail("disk", failure.message)]))
 }
 
+/// Runs the checks without asking the other nodes. The error says why they cannot run.
+pub(super) async fn own_checks(handles: &NodeHandles) -> Result<Vec<CheckDoc>, String> {
+    let checks = unless_disk_stalls(handles, Box::pin(run_checks(handles, false, None))).await;
+    checks.flatten().map_err(|failure| failure.message)
+}
+
 async fn run_checks(
     handles: &NodeHandles,
     trust_disk: bool,
-    resources: &mut peers::Resources,
+    resources: Option<&mut peers::Resources>,
 ) -> Result<Vec<CheckDoc>, Failure> {
     let untrusted = if trust_disk { super::stores::trust_disk(handles).await? } else { Vec::new() };
     let names = names::all(handles.first.as_ref().unwrap_or(&handles.node)).await?;
     // This may wait for a frozen node, which the other checks then already know of.
     let asks_peers = handles.running && !handles.node.cluster().is_external();
-    let of_peers = if asks_peers { peers::examine(handles, &names, resources).await } else { None };
+    let of_peers = match resources.filter(|_| asks_peers) {
+        Some(resources) => peers::examine(handles, &names, resources).await,
+        None => None,
+    };
     let status = handles.node.quick_status().await.map_err(node_failure)?;
     let mut checks = store_checks(Store::addressed(handles), &names).await?;
     if let Some(progress) = handles.joining.as_ref().and_then(|joining| joining.progress()) {
@@ -101,6 +110,7 @@ async fn run_checks(
         checks.extend(crate::cluster::capacity::examine(handles).await);
         checks.extend(app::examine(handles).await);
         checks.extend(zone::examine(handles).await);
+        checks.extend(super::notifications::examine(handles).await);
     }
     checks.extend(super::scrub::examine(handles, trust_disk).await);
     checks.extend(super::backup::examine(handles).await);

@@ -45,6 +45,8 @@ pub mod mirror;
 pub mod mounts;
 pub mod names;
 mod nodes;
+pub mod notifications;
+pub mod notifier;
 pub mod operations;
 pub mod owner;
 mod peer_reports;

@@ -15,6 +15,7 @@ pub mod mesh;
 pub mod mirror;
 pub mod node;
 pub mod node_key;
+pub mod notify;
 pub mod program;
 pub mod registry;
 pub mod rollout;
@@ -51,6 +52,7 @@ pub fn all() -> impl Iterator<Item = &'static Declaration> {
         program::ALL,
         scheduling::ALL,
         secret::ALL,
+        notify::ALL,
         service::ALL,
         event::ALL,
         zone::ALL,

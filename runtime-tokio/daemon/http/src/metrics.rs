@@ -14,6 +14,7 @@ mod registry;
 mod rollouts;
 mod scrub;
 mod usage;
+mod webhooks;
 
 use std::fs;
 
@@ -101,6 +102,7 @@ async fn of_node(out: &mut Exposition, state: &ApiState, caller: &Caller) -> Res
     rollouts::export(out, state).await;
     services(out, state);
     backups(out, state);
+    webhooks::export(out, state).await;
     scrub::export(out, state);
     // The names of applications are not public.
     let names_apps = caller.authorize(Permission::ReadAll, &[]).is_ok();

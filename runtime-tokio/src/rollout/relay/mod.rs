@@ -45,9 +45,9 @@ use tokio_util::task::TaskTracker;
 pub use quorate_quorum::relay_view::{Disagreement, Fault};
 pub use status::RelayStatus;
 
-use super::roots::{self, RootsError};
 use crate::host::wall;
 use crate::task;
+use crate::web::roots::{self, RootsError};
 use conversation::{Conversation, ConversationConfig, MAX_OUTGOING};
 use link::{Publication, RelayTask, RelayWork, Subscriptions};
 use socket::Address;

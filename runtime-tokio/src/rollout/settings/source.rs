@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_quorum::signal::Proposal;
 
-use crate::rollout::http::{self, HttpError};
+use crate::web::http::{self, HttpError};
 
 /// The location from which artifacts are fetched. `{version}`, `{hash}`, `{network}` and `{action}`
 /// are replaced with the proposal's values.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use quorate_core::apps::record::{App, Key};
 use quorate_core::cluster::Read;
 use quorate_core::identity::Identity;
-use quorate_core::procedures::secrets::{Needs, key, load, own_certificates, share};
+use quorate_core::procedures::secrets::{Needs, key, load, load_webhooks, own_certificates, share};
 use quorate_core::registry::Command;
 use quorate_secrets::{Sealed, Value};
 use quorate_sim::Rng;
@@ -109,4 +109,36 @@ fn check_ingress(world: &World, keeper: &Identity) {
         world.ensure(has_certificates, "an ingress gets the certificates");
         world.ensure(reads(NAME) == has_apps, "a node has only the secrets that it needs");
     }
+}
+
+/// Nodes that need no other secret get a webhook's, and only that.
+pub(super) fn check_webhooks(rng: &mut Rng) -> Result<(), String> {
+    let world = &World::new(rng);
+    world.failure_period.set(0);
+    let nodes = [1, 2].map(|seed| Identity::from_seed([seed; 32]));
+    for (name, seed) in [("notify:slack", 101), (NAME, 102)] {
+        let sealed = Sealed::new(name, &Value::from(vec![seed]), [seed; 32], &nodes[0], 0);
+        let value = sealed.expect("the key supports encryption").encode().into();
+        let put =
+            Command::Put { key: key(name).into(), value, lease: None, previous: None, fence: None };
+        world.apply(put).expect("an unconditional write succeeds");
+    }
+
+    let registry = world.registry(0);
+    let cluster = registry.cluster();
+    let work = async {
+        for node in nodes.iter().rev() {
+            let known = load(cluster, Read::Linearizable).await?;
+            share(cluster, &known, node, Needs::Nothing, &BTreeSet::new(), &[]).await?;
+        }
+        load_webhooks(cluster, Read::Linearizable).await
+    };
+    let webhooks = world.run(work).unwrap_or_default();
+    let readable = webhooks.all().filter(|(name, it)| it.open(name, &nodes[1]).is_some());
+    world.ensure(readable.count() == 1, "every node can read a webhook");
+
+    let other = world.get(key(NAME)).and_then(|it| Sealed::decode(&it));
+    let is_kept = other.is_some_and(|it| it.open(NAME, &nodes[1]).is_none());
+    world.ensure(is_kept, "a node has only the secrets that it needs");
+    world.result()
 }

@@ -210,6 +210,7 @@ impl Daemon {
         let auditing = background(audit::serve(self.handles(data), audit_keep));
         let reporting = background(quorate_control::serve_health(self.handles(data)));
         let restoring = background(quorate_control::serve_restores(self.handles(data)));
+        let notifying = background(quorate_control::notifier::serve(self.handles(data)));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
             background(apps.handle().trace_moves(moves))
@@ -237,7 +238,7 @@ impl Daemon {
             service::stopping();
         }
         listener.iter().for_each(Door::announce_shutdown);
-        drop((backing_up, scrubbing, reporting, restoring));
+        drop((backing_up, scrubbing, reporting, restoring, notifying));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
             stop_apps(apps, signals).await;

@@ -168,20 +168,34 @@ pub(crate) fn warnings(
             format!("the ingress of {} cannot listen on port {port}: {why}", names.node(*node))
         }));
     }
-    for CertificateDoc { host, .. } in &doc.certificates {
-        let record = host.parse().ok().and_then(|host| certificate(view, name, &host));
-        all.extend(
-            record
-                .and_then(certificate_problem)
-                .map(|why| format!("the certificate for {host}: {why}")),
-        );
-    }
+    all.extend(certificate_warnings(view, name, doc).into_iter().map(|(_, text)| text));
     all.extend(former_hosts(view, name).into_iter().map(|(_, host)| {
         format!("{host} is still served until the new names have certificates, or the definition changes again")
     }));
+    all.extend(job_warnings(name, doc).into_iter().map(|(_, text)| text));
+    all
+}
+
+/// Returns the host names whose certificate has a problem, each with that problem.
+pub(crate) fn certificate_warnings(
+    view: &View,
+    name: &Name,
+    doc: &DeploymentDoc,
+) -> Vec<(String, String)> {
+    let warning = |CertificateDoc { host, .. }: &CertificateDoc| {
+        let why = certificate_problem(certificate(view, name, &host.parse().ok()?)?)?;
+        Some((host.clone(), format!("the certificate for {host}: {why}")))
+    };
+    doc.certificates.iter().filter_map(warning).collect()
+}
+
+/// Returns the jobs that have a problem, each with that problem.
+pub(crate) fn job_warnings(name: &Name, doc: &DeploymentDoc) -> Vec<(String, String)> {
+    let mut all = Vec::new();
     for JobDoc { name: job, runs, .. } in &doc.jobs {
+        let mut warn = |text| all.push((job.to_string(), text));
         if let Some(run) = runs.last().filter(|run| run.due_ms > now_ms() + CLOCK_TOLERANCE_MS) {
-            all.push(format!(
+            warn(format!(
                 "the job `{job}` last ran for {}, which is in the future, so it may skip occurrences: check the clocks",
                 utc(run.due_ms)
             ));
@@ -193,7 +207,7 @@ pub(crate) fn warnings(
             Outcome::Interrupted => "was interrupted when the program stopped",
             _ => continue,
         };
-        all.push(format!(
+        warn(format!(
             "the job `{job}` of {} {how}: see `quorate app logs {name} --job {job}`",
             utc(run.due_ms)
         ));

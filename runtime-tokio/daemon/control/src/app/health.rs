@@ -345,7 +345,7 @@ fn outdated(view: &View, (name, app): (&Name, &App)) -> usize {
 }
 
 /// Returns the state and a description of an update that is on trial, or has failed it.
-fn trial(view: &View, name: &Name) -> Option<(UpdateState, String)> {
+pub(crate) fn trial(view: &View, name: &Name) -> Option<(UpdateState, String)> {
     if let Some(trial) = Trial::of(view, name) {
         let (stable, required, observe) =
             (trial.stable().len(), trial.required(), trial.policy.observe);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_app_host::registry::Registry;
 use quorate_core::cluster::SuspensionState;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::MemberRole;
@@ -120,8 +121,8 @@ fn voters(cut_off: &[NodeId]) -> String {
     }
 }
 
-/// Checks the cluster's quorum: fails if no majority is reachable or no leader answers, and warns
-/// if any voter is unreachable.
+/// Checks the cluster's quorum: fails if no leader answers, or a voter or a server is unreachable, since
+/// a failover hides that until the next one is lost. Any other unreachable learner is a warning.
 async fn quorum(
     handles: &NodeHandles,
     status: &Status,
@@ -150,11 +151,16 @@ async fn quorum(
         CheckDoc::fail("quorum", format!("{finding}, but no leader answers; {advice}"))
     } else if reached < voters {
         let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";
-        CheckDoc::warn("quorum", format!("{finding}: {advice}"))
+        CheckDoc::fail("quorum", format!("{finding}: {advice}"))
     } else if !learners_away.is_empty() {
         let away = unreachable_suffix(&learners_away, names);
         let advice = "start each, or remove it with `quorate cluster remove`";
-        CheckDoc::warn("quorum", format!("{finding}, but not every learner{away}: {advice}"))
+        let finding = format!("{finding}, but not every learner{away}: {advice}");
+        let view = Registry::new(handles.node.cluster()).heard().await.unwrap_or_default();
+        match learners_away.iter().any(|node| view.card(*node).is_some()) {
+            true => CheckDoc::fail("quorum", finding),
+            false => CheckDoc::warn("quorum", finding),
+        }
     } else {
         CheckDoc::pass("quorum", finding)
     }

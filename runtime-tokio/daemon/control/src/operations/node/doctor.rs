@@ -98,7 +98,7 @@ struct DoctorArgs {
     /// from it are lost
     #[arg(long)]
     trust_disk: bool,
-    /// Exit with 1 on warnings too, such as an unreachable voter
+    /// Exit with 1 on warnings too, such as a nearly full disk
     #[arg(long)]
     strict: bool,
 }

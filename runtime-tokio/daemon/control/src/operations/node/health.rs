@@ -18,7 +18,7 @@ use crate::protocol::{
     CheckDoc, ConnectionState, Failure, MemberDoc, Membership, PeerDoc, StatusDoc,
 };
 use crate::report::{self, Overview};
-use crate::{doctor, names};
+use crate::{doctor, names, notifications};
 
 /// The data from which each node's health is derived.
 struct Sources<'a> {
@@ -97,7 +97,8 @@ pub(super) async fn assess(
     let apps = overview.apps.iter().map(app).collect();
     let mirror_backup = crate::mirror::backup::describe_last(handles).await;
     let verdict = Verdict::of(&problems);
-    let health = HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup };
+    let webhooks = notifications::status(handles).await.into_iter().map(|it| it.name).collect();
+    let health = HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup, webhooks };
     Ok(crate::redaction::filter(health))
 }
 
@@ -112,6 +113,7 @@ pub(super) fn of_stopped_node(handles: &NodeHandles) -> Option<HealthDoc> {
         quorum: None,
         apps: Vec::new(),
         mirror_backup: None,
+        webhooks: Vec::new(),
     })
 }
 

@@ -102,6 +102,8 @@ pub(super) fn overview(
         None => vec![own],
     };
     section(output, "backup", &lines, "")?;
+    let webhooks = (!health.webhooks.is_empty()).then(|| health.webhooks.join(", "));
+    section(output, "notify", &Vec::from_iter(webhooks), "")?;
     writeln!(output)
 }
 

@@ -210,7 +210,7 @@ fn broken(uri: &Uri, error: hyper::Error) -> HttpError {
     HttpError::Broken { url: shown(uri), error }
 }
 
-async fn connect(uri: &Uri) -> Result<Box<dyn HttpStream>, HttpError> {
+pub(super) async fn connect(uri: &Uri) -> Result<Box<dyn HttpStream>, HttpError> {
     let tls = uri.scheme_str() == Some("https");
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
@@ -226,7 +226,7 @@ async fn connect(uri: &Uri) -> Result<Box<dyn HttpStream>, HttpError> {
     Ok(Box::new(stream))
 }
 
-trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for S {}
 
 #[cfg(test)]
