@@ -110,7 +110,7 @@ fn shown(url: &(impl ToString + ?Sized)) -> String {
 
 /// Sends a GET request for `url` and passes the body to `on_chunk` in chunks, until it ends or `on_chunk`
 /// fails.
-pub(super) async fn get<E: From<HttpError>>(
+pub(crate) async fn get<E: From<HttpError>>(
     url: &str,
     mut on_chunk: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -141,7 +141,7 @@ pub(super) async fn get<E: From<HttpError>>(
 }
 
 /// Parses `url` and checks that it is supported.
-pub(super) fn parse(url: &str) -> Result<Uri, HttpError> {
+pub(crate) fn parse(url: &str) -> Result<Uri, HttpError> {
     let invalid = || HttpError::Url(shown(url));
     let uri: Uri = url.parse().map_err(|_| invalid())?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));

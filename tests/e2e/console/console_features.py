@@ -255,7 +255,7 @@ def faults(site: Site, console: Console, inspector: Inspector) -> None:
             demonstration.confirm("Kill", "quorate dev kill n2")
             expect(row).to_contain_text("stopped")
             until("another node has the order", lambda: orders() == b"1 orders\n")
-            demonstration.shows("Degraded")
+            demonstration.shows("Failing")
             inspector.inspect(demonstration, "used faults")
             demonstration.press("Heal all")
             demonstration.confirm("Heal", "quorate dev heal")

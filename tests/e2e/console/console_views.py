@@ -240,7 +240,7 @@ def outages(site: Site, console: Console, inspector: Inspector) -> None:
     console.open("nodes/cai")
     console.shows("Free disk space")
     site.nodes["cai"].kill()
-    agrees_with_status(site, console, "degraded")
+    agrees_with_status(site, console, "failing")
     inspector.inspect_all(console, "degraded")
     site.nodes["ben"].kill()
     console.open("overview")

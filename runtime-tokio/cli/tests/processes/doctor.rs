@@ -93,14 +93,15 @@ async fn every_view_names_a_dead_voter_in_the_same_words_and_clears_it() {
     nodes[0].until("the cluster is healthy", has_verdict("healthy")).await;
     let dead = nodes[2].id.clone();
     nodes[2].kill();
-    let is_degraded =
-        |status: &Json| has_verdict("degraded")(status) && status["health"]["quorum"]["up"] == 2;
-    let health = nodes[0].until("a voter is missed", is_degraded).await["health"].take();
+    let is_missed =
+        |status: &Json| has_verdict("failing")(status) && status["health"]["quorum"]["up"] == 2;
+    let health = nodes[0].until("a voter is missed", is_missed).await["health"].take();
     let problems = health["problems"].as_array().unwrap();
     let quorum = problems.iter().find(|check| check["check"] == "quorum").unwrap();
-    for command in ["status", "doctor"] {
-        let text = nodes[0].run(&[command]).ok();
-        assert!(text.contains(quorum["finding"].as_str().unwrap()), "{text}");
+    for (command, code) in [("status", 0), ("doctor", 1)] {
+        let ran = nodes[0].run(&[command]);
+        assert_eq!(ran.code, code, "{command}");
+        assert!(ran.out.contains(quorum["finding"].as_str().unwrap()), "{}", ran.out);
     }
     for command in [&["status"][..], &["peers"], &["cluster", "members"]] {
         let text = nodes[0].run(command).ok();

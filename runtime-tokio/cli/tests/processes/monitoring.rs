@@ -246,10 +246,10 @@ async fn a_node_without_a_majority_lives_and_is_not_ready() {
     assert_eq!(get(&ada, "/readyz", &[]).status, 200);
     until(&ada, &["doctor", "--strict"], "3 of 3 voters").await;
     others[0].kill();
-    until(&ada, &["doctor"], "??  quorum").await;
-    assert_eq!(ada.run(&["doctor", "--strict"]).code, 1);
+    until(&ada, &["status"], "2 of 3 voters are reachable").await;
+    assert_eq!(ada.run(&["doctor"]).code, 1);
     assert!(
-        get(&ada, "/metrics", &[]).body.contains("quorate_check_warning{reason=\"quorum\"} 1\n")
+        get(&ada, "/metrics", &[]).body.contains("quorate_check_failed{reason=\"quorum\"} 1\n")
     );
     others[1].kill();
     while get(&ada, "/readyz", &[]).status != 503 {

@@ -254,6 +254,12 @@ pub(crate) fn traces(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "{bin}/python tests/e2e/traces/trace_checks.py {binary} {earlier...}").run()?)
 }
 
+pub(crate) fn notify(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let checks = &cx.input.args;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/notify/notify_checks.py {binary} {checks...}").run()?)
+}
+
 pub(crate) fn mount(cx: &Context) -> Result {
     tools::require(Path::new("/dev/fuse").exists(), "/dev/fuse is missing")?;
     tools::programs(cx, &["rsync", "vi"], "rsync vim-tiny")?;
