@@ -119,7 +119,7 @@ impl Ledger {
         let has_ended = |Problem { finding, is_flapping }: &mut Problem| {
             let needed_ms = if *is_flapping { FLAPPING_QUIET_MS } else { QUIET_MS };
             bug!(flapping_is_not_damped => let needed_ms = QUIET_MS);
-            let has_passed = is_own(&finding.topic) && watch.quiet_ms(&finding.topic) >= needed_ms;
+            let has_passed = is_own(&finding.topic) && watch.quiet_ms(finding) >= needed_ms;
             has_passed || finding.topic.node.is_some_and(has_left)
         };
         for Problem { finding, .. } in Vec::from_iter(self.open.extract_if(.., has_ended)) {

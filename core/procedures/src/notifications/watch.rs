@@ -77,9 +77,11 @@ impl Watch {
         seen.is_some_and(|it| it.first_ms.is_some_and(|first_ms| it.last_ms >= first_ms + hold_ms))
     }
 
-    /// Returns for how long the check is known to have passed.
-    pub(super) fn quiet_ms(&self, topic: &Topic) -> u64 {
-        let seen = [false, true].map(|is_failure| self.seen.get(&(topic.clone(), is_failure)));
+    /// Returns for how long a finding is known to have been absent. A failure hides its check's warning. But a
+    /// failure ends although a warning remains, or a lasting one would hide every later failure.
+    pub(super) fn quiet_ms(&self, finding: &Finding) -> u64 {
+        let levels = [finding.is_failure, true];
+        let seen = levels.map(|is_failure| self.seen.get(&(finding.topic.clone(), is_failure)));
         let since_ms = seen.iter().flatten().map(|it| it.last_ms).fold(self.since_ms, u64::max);
         self.observed_ms.map_or(0, |at_ms| at_ms.saturating_sub(since_ms))
     }

@@ -262,6 +262,18 @@ impl Run<'_> {
         self.world.ensure(has_ended, "a check that has stopped flapping ends");
     }
 
+    fn fail_during_a_warning(&mut self) {
+        let topic = Topic::of_cluster("disk", "");
+        for is_failure in [false, true, false, true] {
+            let finding = Finding::new(topic.clone(), "", is_failure, "it is full");
+            self.facts.findings.replace(vec![(None, finding)]);
+            self.pass(100_000);
+        }
+        let events = self.facts.events("disk", "");
+        let is_told = events == ["warning", "failing", "resolved", "warning", "failing"];
+        self.world.ensure(is_told, "a lasting warning hides no failure");
+    }
+
     fn fail_over(&mut self) {
         let finding =
             Finding::new(Topic::of_cluster("moves", "shop"), "shop", true, "it has moved");
@@ -290,9 +302,10 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let mut run = Run { world, facts, nodes: Default::default(), failure_period };
 
     run.pass(10_000);
-    match world.below(4) {
+    match world.below(6) {
         0 => run.flap(),
         1 => run.cut_off(),
+        2 => run.fail_during_a_warning(),
         _ => {
             facts.has_faults.set(failure_period > 0 || world.one_in(2));
             run.fail_over();
