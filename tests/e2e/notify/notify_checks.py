@@ -147,10 +147,14 @@ def check_commands(site: Site) -> None:
 
 
 def check_servers(site: Site) -> None:
-    """The leader and the sender die twice each. One webhook is down during the first failure."""
+    """The leader, the sender and an application's node die in turn. One webhook is down at first."""
     site.apply("shop", "exec sleep 9999")
     site.mock.statuses["slack"] = 503
-    for choose in (site.leader, site.sender, site.leader, site.sender):
+
+    def primary() -> str:
+        return site.name_of(until("it runs", lambda: site.ada.json("status")["health"]["apps"][0]["nodes"])[0])
+
+    for choose in (site.leader, site.sender, primary, site.leader):
         name = choose()
         earlier = [it["event"] for it in site.mock.messages("server", name)]
         site.nodes[name].kill()
@@ -166,7 +170,8 @@ def check_servers(site: Site) -> None:
         site.mock.expect("server", name, [*earlier, "failing", "resolved"])
 
     failovers = [it for it in site.ada.json("app", "status", "shop").get("moves", []) if it["kind"] == "failover"]
-    site.mock.expect("move", "shop", ["failover"] * len(failovers)) if failovers else print("shop has not moved")
+    assert failovers, "the node that ran it has died"
+    site.mock.expect("move", "shop", ["failover"] * len(failovers))
     site.ada.run("app", "remove", "shop")
 
 
@@ -189,6 +194,7 @@ def check_applications(site: Site) -> None:
     for name in names:
         site.mock.expect("app", name, ["failing", "resolved"])
     site.mock.expect("job", "cron/report", ["failing", "resolved"])
+    assert not any(site.mock.messages("move", name) for name in names), "a crash loop is one problem"
     for name in [*names, "cron"]:
         site.ada.run("app", "remove", name)
 
@@ -214,10 +220,10 @@ def check_quorum(site: Site) -> None:
 def check_all_messages(site: Site) -> None:
     mock = site.mock
 
-    def titles(name: str) -> int:
+    def distinct(name: str) -> int:
         return len({it.body for it in mock.of(name)})
 
-    until("every format has every message", lambda: len({titles(name) for name in CHATS[1:]}) == 1, PATIENCE_S)
+    until("every format has every message", lambda: len({distinct(name) for name in CHATS[1:]}) == 1, PATIENCE_S)
     for it in mock.of("slack"):
         body = json.loads(it.body)
         assert body["text"].startswith("[&lt;!channel&gt; ") and body["mrkdwn"] is False, body

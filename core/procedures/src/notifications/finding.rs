@@ -58,7 +58,7 @@ impl Finding {
 /// An application's latest failover. It is over once it is known, so it gets only one message.
 #[derive(Clone, Debug)]
 pub struct Failover {
-    /// What has happened.
+    /// What has happened. Its topic has the same key as the application's own findings.
     pub finding: Finding,
     /// When the new instance became ready, in milliseconds since the Unix epoch.
     pub at_ms: u64,

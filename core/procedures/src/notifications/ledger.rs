@@ -108,7 +108,10 @@ impl Ledger {
         }
         if is_sender {
             self.recent.retain(|(_, at_ms)| at_ms.abs_diff(wall_ms) < RECENT_MS);
-            observation.failovers.iter().for_each(|it| self.tell_failover(it, wall_ms));
+            observation
+                .failovers
+                .iter()
+                .for_each(|it| self.tell_failover(it, observation, wall_ms));
         }
 
         let lasting = observation.findings.iter().filter(|it| watch.has_lasted(it));
@@ -154,10 +157,20 @@ impl Ledger {
         self.push(event, finding, text, wall_ms);
     }
 
-    fn tell_failover(&mut self, Failover { finding, at_ms }: &Failover, wall_ms: u64) {
+    /// A program that keeps crashing also keeps failing over, and its failure's two messages cover that.
+    fn tell_failover(&mut self, failover: &Failover, observation: &Observation, wall_ms: u64) {
+        let Failover { finding, at_ms } = failover;
         let is_told = self.beginnings(&finding.topic).any(|told_ms| told_ms >= *at_ms);
         let is_frequent = self.beginnings(&finding.topic).count() >= MAX_BEGINNINGS;
-        if !is_told && !is_frequent && at_ms.abs_diff(wall_ms) < NEWS_MS {
+        if is_told || is_frequent || at_ms.abs_diff(wall_ms) >= NEWS_MS {
+            return;
+        }
+
+        let is_its_failure = |it: &Finding| it.is_failure && it.topic.key == finding.topic.key;
+        if self.open.iter().any(|it| is_its_failure(&it.finding)) {
+            self.recent.retain(|(topic, _)| *topic != finding.topic);
+            self.remember(&finding.topic, *at_ms);
+        } else if wall_ms >= at_ms + QUIET_MS && !observation.findings.iter().any(is_its_failure) {
             self.remember(&finding.topic, *at_ms);
             self.push(Event::Failover, finding, finding.text.clone(), wall_ms);
         }

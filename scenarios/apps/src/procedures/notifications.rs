@@ -249,12 +249,15 @@ impl Run<'_> {
         let finding = Finding::new(Topic::of_cluster("apps", "shop"), "shop", true, "it exits");
         for _ in 0..10 {
             self.facts.findings.replace(vec![(None, finding.clone())]);
+            self.record_failover();
             self.pass(30_000);
             self.facts.findings.take();
             self.pass(30_000);
         }
         let events = self.facts.events("apps", "shop");
         self.world.ensure(events.len() <= 9, "a flapping check does not flood");
+        let failovers = self.facts.events("moves", "shop");
+        self.world.ensure(failovers.is_empty(), "a failing application's failovers are not told");
 
         self.pass(900_000);
         let events = self.facts.events("apps", "shop");
@@ -274,11 +277,10 @@ impl Run<'_> {
         self.world.ensure(is_told, "a lasting warning hides no failure");
     }
 
-    fn fail_over(&mut self) {
+    fn record_failover(&self) {
         let finding =
             Finding::new(Topic::of_cluster("moves", "shop"), "shop", true, "it has moved");
         self.facts.failovers.replace(vec![Failover { finding, at_ms: self.world.now_ms.get() }]);
-        self.expect("moves", "shop", &["failover"]);
     }
 
     fn cut_off(&mut self) {
@@ -308,7 +310,8 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         2 => run.fail_during_a_warning(),
         _ => {
             facts.has_faults.set(failure_period > 0 || world.one_in(2));
-            run.fail_over();
+            run.record_failover();
+            run.expect("moves", "shop", &["failover"]);
             (0..FAILURES).for_each(|round| run.fail_and_recover(round));
             let failovers = facts.events("moves", "shop");
             world.ensure(failovers == ["failover"], "a failover is told once");

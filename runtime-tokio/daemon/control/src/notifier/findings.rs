@@ -100,7 +100,9 @@ fn application(view: &View, names: &NodeNames, (name, app): (&Name, &App)) -> Ve
         for (part, text) in warnings {
             others.retain(|it| *it != text);
             let subject = format!("{name}/{part}");
-            let text = format!("{text}; for details: `quorate app status {name}`");
+            // A job's text names its log already.
+            let text =
+                if is_failure { text } else { format!("{text}; see `quorate app status {name}`") };
             findings.push(finding(Topic::of_cluster(check, &subject), &subject, is_failure, &text));
         }
     }
