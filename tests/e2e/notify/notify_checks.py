@@ -183,7 +183,9 @@ def check_applications(site: Site) -> None:
     script = f"if [ -e {broken} ]; then echo {OUTPUT} $PASSWORD >&2; exit 7; fi; exec sleep 9999"
     for name in names:
         site.apply(name, script, 'secrets = ["PASSWORD"]')
-    site.apply("cron", "exec sleep 9999", f'[job.report]\nschedule = "* * * * *"\nrun = ["test", "!", "-e", "{broken}"]')
+    site.apply(
+        "cron", "exec sleep 9999", f'[job.report]\nschedule = "* * * * *"\nrun = ["test", "!", "-e", "{broken}"]'
+    )
     for name in names:
         assert "code 7" in site.mock.expect("app", name, ["failing"])["text"]
     assert "--job report" in site.mock.expect("job", "cron/report", ["failing"])["text"]
@@ -253,7 +255,9 @@ CHECKS: dict[str, Callable[[Site], None]] = {
 def main(binary: str, *chosen: str) -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-notify-")))
-        nodes = {name: Node(binary, directory / name, "--apps", listen=free_address()) for name in ("ada", "ben", "cai")}
+        nodes = {
+            name: Node(binary, directory / name, "--apps", listen=free_address()) for name in ("ada", "ben", "cai")
+        }
         for node in nodes.values():
             stack.callback(node.kill)
             node.start()

@@ -22,13 +22,13 @@ type Group = (&'static str, &'static [&'static str]);
 const COMMON_GROUPS: &[Group] = &[
     ("Getting started", &["setup", "deploy", "status", "console"]),
     ("Applications", &["logs", "exec", "rollback", "restore", "env", "app"]),
-    ("Servers", &["server", "node", "context", "backup", "notify", "doctor", "audit"]),
+    ("Servers", &["server", "node", "context", "backup", "doctor", "audit"]),
 ];
 
 /// The commands that `quorate help all` adds.
 const OTHER_GROUPS: &[Group] = &[
     ("Running nodes yourself", &["dev", "up", "init", "config", "scrub", "peers", "id"]),
-    ("More for applications", &["secret", "zone", "service", "event", "rollout"]),
+    ("More for applications", &["secret", "notify", "zone", "service", "event", "rollout"]),
     (
         "Mesh membership and access",
         &["invite", "join", "join-token", "remove", "name", "key", "token"],
