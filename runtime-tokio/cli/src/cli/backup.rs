@@ -1,5 +1,6 @@
 //! `quorate backup`. The command reads and writes the backup location itself, so the node needs no access to it.
 
+pub(super) mod key;
 mod print;
 mod progress;
 mod restore;
@@ -8,7 +9,6 @@ pub(super) mod snapshot;
 use std::ffi::OsString;
 use std::fs;
 use std::num::NonZeroUsize;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -17,20 +17,18 @@ use nix::sys::signal::Signal;
 use quorate_backup::{Error, Location, Passphrase, Repository, Retention, Writer};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
-use super::input;
 use super::output::Output;
 use super::signals::{listen_unless_ignored, next};
+pub(super) use key::passphrase;
 use progress::Progress;
 use quorate_control::backup::save::Saver;
+use quorate_control::backup::wanted::Scope;
 use quorate_control::backup::{failure, increments};
 use quorate_control::declaration::Request;
 use quorate_control::operations::backup::{Export, ExportWithSecrets, Record, Run, Status, report};
 use quorate_control::protocol::Failure;
+use quorate_control::protocol::backup::ExportReceiver;
 use quorate_control::session::Session;
-
-/// The environment variable that holds the passphrase itself.
-const PASSPHRASE: &str = "QUORATE_BACKUP_PASSPHRASE";
-const MAX_PASSPHRASE_FILE_BYTES: u64 = 8 << 10;
 
 const LOCATIONS: &str = "\
 LOCATION is a file (one backup), a folder (many, incremental), or s3://BUCKET/PREFIX (like a \
@@ -39,12 +37,12 @@ AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or by AWS_PROFILE.";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum BackupCommand {
-    /// Back up all stores, the registry, access tokens, names, applications and their databases
+    /// Make an encrypted backup of the stores, the registry, and the applications with their data, secrets and built images
     #[command(after_help = LOCATIONS)]
     Create {
         /// Where to write the backup; if omitted, the node runs its scheduled backup now
         location: Option<OsString>,
-        /// Encrypt with the passphrase in this file [default: the passphrase in QUORATE_BACKUP_PASSPHRASE]
+        /// Encrypt with the passphrase in this file [default: QUORATE_BACKUP_PASSPHRASE, the cluster's recovery key, or a new key]
         #[arg(long, value_name = "FILE", requires = "location")]
         passphrase_file: Option<PathBuf>,
         /// Afterwards, delete this node's older manual backups at the location: keep a number of
@@ -84,7 +82,7 @@ pub(super) enum BackupCommand {
 pub(super) struct Source {
     /// A file, a folder, or s3://BUCKET/PREFIX
     location: OsString,
-    /// The file with the passphrase of an encrypted backup [default: the passphrase in QUORATE_BACKUP_PASSPHRASE]
+    /// The file with the backup's recovery key or passphrase [default: QUORATE_BACKUP_PASSPHRASE, the cluster's key, or a prompt]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 }
@@ -102,24 +100,11 @@ pub(super) fn retention(text: &str) -> Result<Retention, Failure> {
     }
 }
 
-/// Reads the passphrase from `file`, or else from the environment.
-pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Passphrase>, Failure> {
-    let (text, from) = match (file, std::env::var_os(PASSPHRASE)) {
-        (Some(file), _) => {
-            (input::read_secret(file, MAX_PASSPHRASE_FILE_BYTES)?, file.display().to_string())
-        }
-        (None, Some(text)) => (text.as_bytes().to_vec(), PASSPHRASE.to_owned()),
-        (None, None) => return Ok(None),
-    };
-    Passphrase::new(&text).map(Some).map_err(|error| Failure::usage(format!("{from}: {error}")))
-}
-
 impl Source {
-    async fn open(&self) -> Result<(Location, Repository), Failure> {
+    async fn open(&self, data: &Path) -> Result<(Location, Repository), Failure> {
         let location = Location::parse(&self.location).map_err(failure)?;
-        let repository =
-            Repository::open(&location, passphrase(self.passphrase_file.as_deref())?).await;
-        let repository = repository.map_err(failure)?;
+        let passphrase = key::for_reading(data, &location, self.passphrase_file.as_deref()).await?;
+        let repository = Repository::open(&location, passphrase).await.map_err(failure)?;
         if repository.ids().await.map_err(failure)?.is_empty() {
             return Err(Failure::not_found(format!("there is no backup at {location}")));
         }
@@ -162,7 +147,7 @@ pub(super) async fn run(
                 .await
             }
             BackupCommand::List(source) => {
-                let (_, repository) = source.open().await?;
+                let (_, repository) = source.open(data).await?;
                 let listing = repository.list().await.map_err(failure)?;
                 print::listing(
                     &increments::describe(&repository, &listing).await?,
@@ -171,11 +156,11 @@ pub(super) async fn run(
                 )
             }
             BackupCommand::Verify { source, id } => {
-                verify(&source.open().await?.1, id, output).await
+                verify(&source.open(data).await?.1, id, output).await
             }
             BackupCommand::Restore(args) => restore::run(data, store, args, output).await,
             BackupCommand::Delete { source, id } => {
-                let (_, repository) = source.open().await?;
+                let (_, repository) = source.open(data).await?;
                 let id = repository.resolve(&id).await.map_err(failure)?;
                 // A wrong passphrase must fail before anything is deleted.
                 repository.list().await.map_err(failure)?;
@@ -218,10 +203,20 @@ async fn create(
     check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
     act_as_scheduler(data, location, &mut session).await?;
-    let export: Request =
-        if passphrase.is_some() { ExportWithSecrets.into() } else { Export.into() };
+    let passphrase = match passphrase {
+        None => key::for_writing(data, location).await?,
+        given => given,
+    };
+
     let writer = Writer::create(location, passphrase, full).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
+    let wanted = saver.wanted(Scope::Everything).await;
+    let receiver = Some(ExportReceiver { known: wanted.known });
+    let export: Request = match wanted.is_encrypted {
+        true => ExportWithSecrets(receiver).into(),
+        false => Export(receiver).into(),
+    };
+
     let mut progress = Progress::new(output.is_json());
     session.ask(export).await?;
     while let Some(reply) = session.next().await? {

@@ -20,6 +20,7 @@ use zeroize::Zeroizing;
 
 use crate::error::Error;
 use crate::random;
+use crate::recovery_key::RecoveryKey;
 
 /// Maximum size of an object in bytes, before or after compression. Only the manifest of a backup
 /// of many terabytes comes close.
@@ -46,7 +47,8 @@ pub struct Passphrase(Zeroizing<Vec<u8>>);
 
 impl Passphrase {
     /// Creates a passphrase from the contents of a passphrase file. A byte order mark and trailing
-    /// line breaks are stripped, since editors add them.
+    /// line breaks are stripped, since editors add them. A [`RecoveryKey`] may be spelled in any way
+    /// that it accepts.
     ///
     /// # Errors
     ///
@@ -56,6 +58,9 @@ impl Passphrase {
         while let [rest @ .., b'\n' | b'\r'] = text {
             text = rest;
         }
+        if let Some(key) = str::from_utf8(text).ok().and_then(|it| it.parse::<RecoveryKey>().ok()) {
+            return Ok(key.passphrase());
+        }
         match text.len() {
             0 => Err(Error::Usage("the passphrase is empty".into())),
             1..=MAX_PASSPHRASE_BYTES => Ok(Passphrase(Zeroizing::new(text.to_vec()))),
@@ -64,9 +69,13 @@ impl Passphrase {
             ))),
         }
     }
-}
 
-impl Passphrase {
+    /// Returns the secret itself.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Refuses a passphrase that nobody could type. A repository that already has one still opens.
     pub(crate) fn check_new(&self) -> Result<(), Error> {
         let has_mark = self.0.starts_with(b"\xff\xfe") || self.0.starts_with(b"\xfe\xff");
@@ -75,6 +84,14 @@ impl Passphrase {
             return Err(Error::Usage("the passphrase file is UTF-16: save it as UTF-8".into()));
         }
         Ok(())
+    }
+}
+
+impl RecoveryKey {
+    /// Returns the passphrase that this key is.
+    #[must_use]
+    pub fn passphrase(&self) -> Passphrase {
+        Passphrase(Zeroizing::new(self.expose().as_bytes().to_vec()))
     }
 }
 
@@ -184,7 +201,7 @@ impl Codec {
             (false, false) => (rest.to_vec(), None),
             (true, false) => {
                 return Err(Error::Passphrase(
-                    "the backup is encrypted: give its passphrase with --passphrase-file",
+                    "the backup is encrypted: give its recovery key or passphrase with --passphrase-file",
                 ));
             }
             // Otherwise an attacker with write access to the repository could substitute their own
@@ -223,4 +240,27 @@ fn associated(name: &str, flags: u8) -> Vec<u8> {
 fn checksum(name: &str, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let hash = blake3::Hasher::new().update(name.as_bytes()).update(&[0]).update(body).finalize();
     *hash.as_bytes().first_chunk().expect("a hash is longer than a checksum")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_was_typed_from_paper_is_the_same_passphrase() {
+        let key = RecoveryKey::generate();
+        assert_ne!(key, RecoveryKey::generate());
+
+        let typed = key.expose().to_uppercase().replace('0', "O").replace('1', "l");
+        let typed = Passphrase::new(format!(" {typed} \r\n").as_bytes()).unwrap();
+        assert_eq!(typed.expose(), key.expose().as_bytes());
+    }
+
+    #[test]
+    fn any_other_passphrase_is_taken_as_it_is() {
+        for text in ["qr1-ABCDE", " Correct horse ", "qr1-UUUUU-00000-00000-00000-00000-00000"] {
+            assert!(text.parse::<RecoveryKey>().is_err(), "{text}");
+            assert_eq!(Passphrase::new(text.as_bytes()).unwrap().expose(), text.as_bytes());
+        }
+    }
 }

@@ -29,6 +29,7 @@ mod archive;
 mod backend;
 #[cfg(feature = "s3")]
 mod bucket;
+mod credentials;
 mod envelope;
 mod error;
 mod folder;
@@ -38,6 +39,8 @@ mod layout;
 mod location;
 mod lock;
 mod manifest;
+mod probe;
+mod recovery_key;
 mod repository;
 mod retention;
 mod verify;
@@ -45,12 +48,15 @@ mod writer;
 
 #[cfg(feature = "s3")]
 pub use bucket::Bucket;
+pub use credentials::Credentials;
 pub use envelope::Passphrase;
 pub use error::Error;
 pub use increments::{Increment, IncrementWriter};
 pub use location::Location;
 pub use location::check_spelling;
-pub use manifest::{Contents, FileOwner, Manifest, Origin, Part};
+pub use manifest::{Contents, FileOwner, Manifest, Origin, Part, SavedImage};
+pub use probe::Probe;
+pub use recovery_key::RecoveryKey;
 pub use repository::{Listing, PartReader, Repository};
 pub use retention::{Collected, Retention};
 pub use verify::Verifier;

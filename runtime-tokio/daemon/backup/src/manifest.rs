@@ -19,6 +19,9 @@ pub struct Manifest {
     /// Notes on items that were left out by design, and other information that matters for a
     /// restore.
     pub notes: Vec<String>,
+    /// The applications whose definitions are in the backup. Earlier versions did not record them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub apps: Vec<String>,
 }
 
 /// The node that made a backup, and the time.
@@ -93,6 +96,45 @@ pub enum Contents {
         /// The owner and mode of the file, followed by those of its parent directories.
         owners: Vec<FileOwner>,
     },
+    /// The plain archive of an application's artifact.
+    Artifact {
+        /// The application.
+        app: String,
+        /// The hash by which the definition refers to it.
+        digest: String,
+    },
+    /// The archive of a container image that no registry has, as an engine saves it.
+    Image {
+        /// The applications that use it.
+        apps: Vec<String>,
+        /// Which image it is.
+        image: SavedImage,
+    },
+}
+
+/// Identifies a container image in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SavedImage {
+    /// Its name in the definitions, with the pin if it has one.
+    pub name: String,
+    /// Its ID in the engine that it came from.
+    pub id: String,
+    /// A hash that is the same in every engine.
+    pub fingerprint: String,
+    /// The processor architecture that it runs on.
+    pub machine: String,
+}
+
+impl Contents {
+    /// Returns whether two parts are named by their contents, and have the same ones.
+    #[must_use]
+    pub fn has_bytes_of(&self, other: &Contents) -> bool {
+        match (self, other) {
+            (Contents::Image { image, .. }, Contents::Image { image: other, .. }) => image == other,
+            (Contents::Artifact { .. } | Contents::Blob { .. }, _) => self == other,
+            _ => false,
+        }
+    }
 }
 
 /// The owner and mode of a file.

@@ -70,6 +70,12 @@ impl Repository {
         Ok(Repository { backend, codec: Arc::new(Codec::new(None)), began_after: None })
     }
 
+    /// Returns the same repository, to be read with `passphrase`.
+    #[must_use]
+    pub fn with_passphrase(self, passphrase: Passphrase) -> Repository {
+        Repository { codec: Arc::new(Codec::new(Some(passphrase))), ..self }
+    }
+
     /// Returns the ids of all backups, oldest first.
     ///
     /// # Errors

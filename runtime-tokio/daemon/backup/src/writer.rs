@@ -33,6 +33,9 @@ pub struct Writer {
     lock: Option<Lock>,
     file: Option<PartialFile>,
     parts: Vec<Part>,
+    /// The parts of the latest backup at the location.
+    earlier: Vec<Part>,
+    apps: Vec<String>,
     /// Bytes of the current part that are not yet cut into chunks. The next three fields are that
     /// part's chunks in flight, stored chunks and length.
     buffer: BytesMut,
@@ -97,10 +100,12 @@ impl Writer {
         if ids.is_empty() {
             as_new?;
         }
+        let mut earlier = Vec::new();
         for id in ids.iter().rev() {
             match repository.manifest_and_salt(id).await {
-                Ok((_, shared)) => {
+                Ok((manifest, shared)) => {
                     salt = shared;
+                    earlier = if full { Vec::new() } else { manifest.parts };
                     break;
                 }
                 Err(Error::Damaged(_) | Error::NotFound(_)) => {}
@@ -114,7 +119,7 @@ impl Writer {
         let reuse = Host::new(&repository, Some(&lock)).run(&mut Begin::new(&lock.name)).await?;
         let chunks = ChunkStore { repository, salt, reuse, is_full: full, seen: Mutex::default() };
         let location = Some(location.clone());
-        Ok(Writer { lock: Some(lock), location, ..Writer::new(chunks) })
+        Ok(Writer { lock: Some(lock), location, earlier, ..Writer::new(chunks) })
     }
 
     /// Starts a backup in the single-file format on `output`, which may block. Error messages refer
@@ -148,6 +153,8 @@ impl Writer {
             lock: None,
             file: None,
             parts: Vec::new(),
+            earlier: Vec::new(),
+            apps: Vec::new(),
             buffer: BytesMut::new(),
             storing: VecDeque::new(),
             hashes: Vec::new(),
@@ -210,6 +217,47 @@ impl Writer {
         earlier.list().await.is_ok_and(|listing| listing.backups.iter().any(had_it))
     }
 
+    /// Returns the parts of the latest backup that `is_wanted` selects, and that this one can
+    /// [take over](Self::reuse_part) without their bytes.
+    pub async fn reusable(&mut self, is_wanted: impl Fn(&Contents) -> bool) -> Vec<Contents> {
+        for part in std::mem::take(&mut self.earlier) {
+            if is_wanted(&part.contents) && self.chunks.has_whole(&part).await {
+                self.earlier.push(part);
+            }
+        }
+        self.earlier.iter().map(|part| part.contents.clone()).collect()
+    }
+
+    /// Adds a part with the bytes of one that [`reusable`](Self::reusable) has returned.
+    ///
+    /// # Errors
+    ///
+    /// There is no such part.
+    pub fn reuse_part(&mut self, contents: Contents) -> Result<(), Error> {
+        let earlier = self.earlier.iter().find(|part| part.contents.has_bytes_of(&contents));
+        let earlier = earlier
+            .ok_or_else(|| Error::Refused("the node has named a part that is not stored".into()))?;
+        self.parts.push(Part { contents, ..earlier.clone() });
+        Ok(())
+    }
+
+    /// Sets the [applications](Manifest::apps) that the manifest names.
+    pub fn name_apps(&mut self, apps: Vec<String>) {
+        self.apps = apps;
+    }
+
+    /// Ends a chunk here, so that the chunks of what follows do not depend on what came before.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails.
+    pub async fn end_chunk(&mut self) -> Result<(), Error> {
+        while !self.buffer.is_empty() {
+            self.cut().await?;
+        }
+        Ok(())
+    }
+
     /// Appends to the current part.
     ///
     /// # Errors
@@ -230,9 +278,7 @@ impl Writer {
     ///
     /// The storage fails.
     pub async fn finish_part(&mut self, contents: Contents, keys: u64) -> Result<(), Error> {
-        while !self.buffer.is_empty() {
-            self.cut().await?;
-        }
+        self.end_chunk().await?;
         self.drain(0).await?;
         let (bytes, chunks) =
             (std::mem::take(&mut self.part_bytes), std::mem::take(&mut self.hashes));
@@ -301,10 +347,10 @@ impl Writer {
         notes: Vec<String>,
     ) -> Result<Committed, Error> {
         assert_eq!(self.part_bytes, 0, "a part is unfinished");
-        let Writer { chunks, mut location, lock, file, parts, stored_bytes, .. } = self;
+        let Writer { chunks, mut location, lock, file, parts, apps, stored_bytes, .. } = self;
         let repository = chunks.repository.clone();
         repository.backend.sync(CHUNKS).await?;
-        let manifest = Manifest { id: String::new(), origin, parts, missing, notes };
+        let manifest = Manifest { id: String::new(), origin, parts, missing, notes, apps };
         let mut draft = Draft { manifest, salt: chunks.salt, stored_bytes: 0 };
         if let Some(lock) = lock {
             if let Err(error) = commit_shared(&repository, &lock, &mut draft).await {
@@ -367,6 +413,29 @@ async fn abandon(repository: &Repository, lock: Option<Lock>, error: Error) -> E
 }
 
 impl ChunkStore {
+    /// Returns whether all chunks of `part` exist, and no prune may delete one. As for any chunk that
+    /// is reused, a local one must also be intact.
+    async fn has_whole(&self, part: &Part) -> bool {
+        let is_safe = |hash: &String| {
+            self.reuse.stored_bytes(hash).is_some()
+                && self.reuse.split_at(hash, CHUNK_BYTES.0).is_none()
+        };
+        if !part.chunks.iter().all(is_safe) {
+            return false;
+        }
+        if !matches!(self.repository.backend, Backend::Folder(_)) {
+            return true;
+        }
+
+        let mut reader = self.repository.read(part);
+        loop {
+            match reader.next().await {
+                Ok(Some(_)) => {}
+                end => return end.is_ok(),
+            }
+        }
+    }
+
     /// Stores a chunk, in pieces if a prune may delete it.
     async fn store(self: Arc<Self>, plain: Bytes) -> Result<Stored, Error> {
         let mut pieces = vec![plain];

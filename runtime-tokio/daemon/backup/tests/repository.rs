@@ -301,6 +301,32 @@ async fn of_two_first_backups_with_different_passphrases_only_one_succeeds() {
     }
 }
 
+#[tokio::test]
+async fn a_part_is_taken_over_only_while_it_is_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let location = Location::Folder(folder.path().to_owned());
+    let artifact = || Contents::Artifact { app: "shop".into(), digest: "1".into() };
+    let begin = async |full| Writer::create(&location, None, full).await.unwrap();
+    let data = noise(1, 1_000_000);
+    let mut first = begin(false).await;
+    assert!(first.reuse_part(artifact()).is_err());
+    first.write(&data).await.unwrap();
+    first.finish_part(artifact(), 0).await.unwrap();
+    let first = first.commit(origin(), Vec::new(), Vec::new()).await.unwrap();
+
+    let mut second = begin(false).await;
+    assert_eq!(second.reusable(|_| true).await, [artifact()]);
+    second.reuse_part(artifact()).unwrap();
+    let second = second.commit(origin(), Vec::new(), Vec::new()).await.unwrap();
+    second.repository.delete(vec![first.manifest.id]).await.unwrap();
+    assert!(read_all(&location, None).await.unwrap() == [data]);
+    assert_eq!(begin(true).await.reusable(|_| true).await, []);
+
+    let chunk = folder.path().join("chunks").join(&second.manifest.parts[0].chunks[0]);
+    fs::write(chunk, "damaged").unwrap();
+    assert_eq!(begin(false).await.reusable(|_| true).await, []);
+}
+
 #[test]
 fn only_complete_backups_of_the_same_series_push_out_complete_ones() {
     let backup = |id: u64, mesh: &str, complete: bool| Manifest {
@@ -309,6 +335,7 @@ fn only_complete_backups_of_the_same_series_push_out_complete_ones() {
         parts: Vec::new(),
         missing: if complete { Vec::new() } else { vec!["a store".into()] },
         notes: Vec::new(),
+        apps: Vec::new(),
     };
     let expired = |retention: Retention, all: &[Manifest]| -> Vec<String> {
         retention.expired(all, all.last().unwrap()).iter().map(|old| old.id.clone()).collect()

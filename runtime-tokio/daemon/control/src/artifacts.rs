@@ -2,7 +2,9 @@
 
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::SecretError;
-use quorate_app_host::secrets::artifacts::{Artifact, ArtifactError, ArtifactStore, Writer};
+use quorate_app_host::secrets::artifacts::{
+    Artifact, ArtifactError, ArtifactStore, Reader, Writer,
+};
 use quorate_core::apps::program::artifact::ENCRYPTION;
 use quorate_runtime_tokio::node::cluster::Read;
 use quorate_secrets::{Sealed, Value};
@@ -45,8 +47,21 @@ pub(crate) async fn read(
     replies: &Replies<Nothing>,
 ) -> Result<(), Failure> {
     let failed = |error| artifact_failure(handles, error);
-    let found = ArtifactStore::new(&handles.node).find(artifact, Read::Linearizable).await;
-    let stored = found.map_err(failed)?;
+    let mut reader = open(handles, artifact, Read::Linearizable).await?;
+    while let Some(piece) = reader.next().await.map_err(failed)? {
+        replies.send_piece(piece).await?;
+    }
+    Ok(())
+}
+
+/// Begins to read the plain archive.
+pub(crate) async fn open(
+    handles: &NodeHandles,
+    artifact: &Artifact,
+    read: Read,
+) -> Result<Reader, Failure> {
+    let found = ArtifactStore::new(&handles.node).find(artifact, read).await;
+    let stored = found.map_err(|error| artifact_failure(handles, error))?;
     let stored = stored.ok_or_else(|| Failure::not_found("the store has no such artifact"))?;
     let key = match &stored.key {
         Some((name, sealed)) => {
@@ -55,12 +70,7 @@ pub(crate) async fn read(
         }
         None => None,
     };
-
-    let mut reader = stored.read(key);
-    while let Some(piece) = reader.next().await.map_err(failed)? {
-        replies.send_piece(piece).await?;
-    }
-    Ok(())
+    Ok(stored.read(key))
 }
 
 /// Returns the value of the secret `name`, which is an artifact's key. A node that keeps no secrets borrows it.

@@ -1,4 +1,4 @@
-//! Backups over HTTP: download one, restore one, and run the schedule. The body is an unencrypted single-file backup.
+//! Backups over HTTP: download one, restore one, and run the schedule. The body is a single-file backup.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
-use quorate_backup::Writer;
+use quorate_backup::{Passphrase, Writer};
 use quorate_control::backup::save::{Saver, defect};
-use quorate_control::backup::stage;
+use quorate_control::backup::{failure, stage, upload};
 use quorate_control::declaration::Request;
 use quorate_control::execute::execute;
 use quorate_control::handles::REPLY_QUEUE;
 use quorate_control::operations::backup::{
-    CreateSnapshot, Export, ExportDatabase, Record, Restore, Run,
+    CreateSnapshot, ExportDatabase, ExportWithSecrets, Key, KeyDoc, Record, Restore, Run,
 };
 use quorate_control::protocol::backup::{
-    CreatedDoc, PartEndDoc, PartStartDoc, RestoreOptions, RestoreScope,
+    CreatedDoc, ExportReceiver, PartEndDoc, PartStartDoc, RestoreOptions, RestoreScope,
 };
 use quorate_control::protocol::{Failure, Reply};
 use quorate_core::apps::values::Name;
@@ -36,6 +36,8 @@ use super::extract::{QueryParams, Segment};
 use super::problem::Problem;
 use super::{ApiState, documents};
 
+/// The header with a backup's passphrase.
+pub(super) const PASSPHRASE: &str = "Quorate-Passphrase";
 /// Maximum number of download pieces queued for the client.
 const WAITING_PIECES: usize = 8;
 /// Maximum time an upload may make no progress.
@@ -70,15 +72,36 @@ impl Write for BodyWriter {
     }
 }
 
-/// Streams a backup. If the backup fails or is incomplete, the transfer is aborted so that the
+fn given_passphrase(headers: &HeaderMap) -> Result<Option<Passphrase>, Failure> {
+    headers.get(PASSPHRASE).map(|it| Passphrase::new(it.as_bytes())).transpose().map_err(failure)
+}
+
+async fn recovery_key(state: &ApiState) -> Result<Option<Passphrase>, Problem> {
+    let replies = state.run_request(Key { location: String::new() }.into()).await?;
+    let key = replies.last().and_then(Reply::get::<KeyDoc>).and_then(|it| it.passphrase.as_ref());
+    Ok(key.map(|it| Passphrase::new(&it.0)).transpose().map_err(failure)?)
+}
+
+/// Streams an encrypted backup. If the backup fails or is incomplete, the transfer is aborted so that the
 /// client reports an error.
-pub(super) async fn download(state: ApiState) -> Result<Response, Problem> {
+pub(super) async fn download(state: ApiState, headers: HeaderMap) -> Result<Response, Problem> {
+    let passphrase = match given_passphrase(&headers)? {
+        Some(given) => given,
+        None => recovery_key(&state).await?.ok_or_else(|| {
+            Failure::refused(format!(
+                "a backup is encrypted, and this cluster has no recovery key: run `quorate backup \
+                 enable LOCATION` once, or send a passphrase in the header `{PASSPHRASE}`"
+            ))
+        })?,
+    };
+
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let export = execute(Arc::clone(&state.handles), Export.into(), sender);
+    let request = ExportWithSecrets(Some(ExportReceiver::default())).into();
+    let export = execute(Arc::clone(&state.handles), request, sender);
     let export = AbortOnDropHandle::new(task::spawn(export.in_current_span()));
     let (body, pieces) = mpsc::channel(WAITING_PIECES);
-    let mut saver =
-        Saver::new(Writer::stream("the response", Box::new(BodyWriter(body.clone())), None));
+    let output = Box::new(BodyWriter(body.clone()));
+    let mut saver = Saver::new(Writer::stream("the response", output, Some(passphrase)));
     match replies.recv().await {
         Some(Reply::Failure(failure)) => return Err(failure.into()),
         first => saver.take(first.unwrap_or(Reply::End)).await?,
@@ -129,6 +152,7 @@ pub(super) struct RestoreQuery {
 pub(super) async fn restore(
     state: ApiState,
     QueryParams(query): QueryParams<RestoreQuery>,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let RestoreQuery { store, into, app, overwrite, stopped, allow_incomplete } = query;
@@ -152,8 +176,26 @@ pub(super) async fn restore(
         let written = written.map_err(io::Error::other).and_then(|written| written);
         staged = written.map_err(|error| Failure::storage(error.to_string()))?;
     }
+
+    let passphrase = match given_passphrase(&headers)? {
+        None if upload::is_encrypted(staged.as_file()).await? => {
+            Some(recovery_key(&state).await?.ok_or_else(|| {
+                Failure::refused(format!(
+                    "the backup is encrypted: send its recovery key or passphrase in the header `{PASSPHRASE}`"
+                ))
+            })?)
+        }
+        given => given,
+    };
+    let plain = match passphrase {
+        Some(passphrase) => {
+            Some(upload::decrypt(&state.handles, staged.as_file(), passphrase).await?)
+        }
+        None => None,
+    };
+    let file = stage::name_of(plain.as_ref().map_or(&staged, |(file, _held)| file));
     let options = RestoreOptions { scope, overwrite, stopped, allow_incomplete, min_revision: 0 };
-    let request = Restore { file: stage::name_of(&staged), options };
+    let request = Restore { file, options };
     let replies = state.run_request(request.into()).await?;
     Ok(Json(documents(&replies[replies.len().saturating_sub(1)..]).pop()).into_response())
 }

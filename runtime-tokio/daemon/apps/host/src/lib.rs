@@ -74,6 +74,12 @@ pub mod guard {
     pub use quorate_programs::guard::{OWN, run_if_asked};
 }
 
+pub mod images {
+    //! Reads and loads container images for backups.
+    pub use quorate_programs::backend::images::ImageError;
+    pub use quorate_programs::images::{Images, Marks};
+}
+
 pub mod output {
     //! The stored output of programs.
     pub use quorate_programs::output::{MAX_BYTES, ProgramOutput, last_lines};
@@ -127,7 +133,7 @@ use std::time::Duration;
 
 use quorate_platform::is_portable;
 use quorate_platform::process::own_executable;
-use quorate_programs::{address, images};
+use quorate_programs::address;
 use quorate_replica_host::databases::{NodeContext, Timelines};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::shared_listener::Rooms;

@@ -1,8 +1,9 @@
 //! Provides pinned images on this node: from their registry, or else from another node (`transfer`).
 //!
 //! Each gets a tag of this node's own, which keeps it from being pruned when its name moves on. The
-//! `ledger` lists them, and `sweep` gives up those that no application needs.
+//! `ledger` lists them, and `sweep` gives up those that no application needs. Backups use `archives`.
 
+mod archives;
 mod ledger;
 mod sweep;
 mod transfer;
@@ -17,6 +18,7 @@ use tracing::warn;
 
 use crate::backend::images::{self as engine, Image, ImageError};
 use crate::digest_locks::DigestLocks;
+pub use archives::{Archive, LoadError, Loader, Marks, ReadError};
 use ledger::Ledger;
 
 /// Why an image is needed.

@@ -26,14 +26,18 @@ use super::marker::Marker;
 use super::records::{add_item, add_row};
 use super::registry::{LEVEL_KEY, lacking};
 use super::support::{PIECE_BYTES, cluster_failure, refused, send_bytes};
-use super::{audit, databases, half_restored, omissions, secrets};
+use super::wanted::{Scope, Wanted};
+use super::{audit, databases, half_restored, omissions, program, secrets};
 use crate::app::restoring;
+use crate::boxed::boxed;
 use crate::cluster::incomplete;
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::handles::{NodeHandles, Replies};
 use crate::protocol::Failure;
-use crate::protocol::backup::{ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc};
+use crate::protocol::backup::{
+    ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc, ReusedDoc,
+};
 use crate::stores::{Store, visit_all, visit_stopped};
 use crate::token::is_reserved;
 
@@ -41,6 +45,9 @@ use crate::token::is_reserved;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the registry's read barrier. Long enough for a leader election.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The advice for a backup that is not encrypted.
+const ENCRYPT: &str =
+    "run `quorate backup enable LOCATION`, or back up to a new location with a passphrase";
 
 /// A snapshot of one store, with the metadata needed to export it.
 struct Capture {
@@ -58,7 +65,7 @@ struct Capture {
 
 pub(crate) async fn export(
     handles: &NodeHandles,
-    is_encrypted: bool,
+    wanted: &Wanted,
     replies: &Replies<ExportReply>,
 ) -> Result<(), Failure> {
     let node = &handles.node;
@@ -76,7 +83,7 @@ pub(crate) async fn export(
     if state == Some(State::Removed) {
         missing(replies, "later writes: this node was removed from the mesh".into()).await?;
     }
-    stores(handles, replies).await?;
+    stores(handles, wanted, replies).await?;
     if crate::mirror::backup::describe_last(handles).await.is_some() {
         let text =
             "the stores that this node mirrors are not included: use `quorate mirror backup`";
@@ -89,9 +96,12 @@ pub(crate) async fn export(
         let is_alone = status.members.len() == 1;
         return if is_alone { Ok(()) } else { note(replies, text.into()).await };
     }
-    match registry(handles, is_encrypted, replies).await? {
-        Some(view) => databases::export(handles, &view, replies).await,
-        None => Ok(()),
+    let Some(view) = registry(handles, wanted.is_encrypted, replies).await? else { return Ok(()) };
+    // The programs go first, since a deploy may give up those of the definitions that were just read.
+    boxed(|| program::export_all(handles, &view, wanted, replies)).await?;
+    match wanted.scope {
+        Scope::WithoutData => Ok(()),
+        _ => databases::export(handles, &view, replies).await,
     }
 }
 
@@ -112,7 +122,11 @@ async fn start(
 }
 
 /// Exports every declared store, and reports each one that cannot be exported.
-async fn stores(handles: &NodeHandles, replies: &Replies<ExportReply>) -> Result<(), Failure> {
+async fn stores(
+    handles: &NodeHandles,
+    wanted: &Wanted,
+    replies: &Replies<ExportReply>,
+) -> Result<(), Failure> {
     // A store that a peer has just created must be known and open before the others are captured.
     handles.node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
     let mut left = declared::all(&handles.node).await.map_err(node_failure)?;
@@ -122,7 +136,7 @@ async fn stores(handles: &NodeHandles, replies: &Replies<ExportReply>) -> Result
     for (name, captured) in visit_all(handles, capture).await? {
         left.retain(|store| store.name != name);
         let exported = match captured {
-            Ok(captured) => store(&name, captured, replies).await,
+            Ok(captured) => store(&name, captured, wanted, replies).await,
             Err(failure) => Err(failure),
         };
         if let Err(why) = exported {
@@ -133,7 +147,8 @@ async fn stores(handles: &NodeHandles, replies: &Replies<ExportReply>) -> Result
         let name = declared.name.clone();
         if directory(&handles.data, &declared).exists() {
             let label = name.as_str();
-            let visit = |closed| async move { store(label, capture(closed).await?, replies).await };
+            let visit =
+                |closed| async move { store(label, capture(closed).await?, wanted, replies).await };
             if let Err(why) = visit_stopped(handles, declared, &visit).await {
                 missing(replies, format!("store `{name}`: {why}")).await?;
             }
@@ -195,8 +210,12 @@ async fn capture(store: Store) -> Result<Capture, Failure> {
 async fn store(
     name: &str,
     mut captured: Capture,
+    wanted: &Wanted,
     replies: &Replies<ExportReply>,
 ) -> Result<(), Failure> {
+    if captured.newcomers_read_all.is_some() && !wanted.is_encrypted {
+        return Err(refused(format!("it is encrypted, and this backup is not: {ENCRYPT}")));
+    }
     let mut scanned = rows(name, &captured, replies).await;
     if matches!(scanned, Err(ScanError::Node(NodeError::Forgotten))) {
         // Pruning has removed an entry of the snapshot.
@@ -218,13 +237,15 @@ async fn store(
         note(replies, text).await?;
     }
     for (hash, reference) in &captured.blobs {
+        let contents = Contents::Blob { store: name.to_owned(), hash: hash.to_string() };
+        if wanted.knows(&contents) {
+            replies.send(ReusedDoc { contents }).await?;
+            continue;
+        }
         let key = blob_keys.get(hash).map_or("", String::as_str);
         start(replies, format!("blob `{key}` of store `{name}`"), Some(reference.bytes)).await?;
         match blob(&captured, reference, replies).await {
-            Ok(()) => {
-                let contents = Contents::Blob { store: name.to_owned(), hash: hash.to_string() };
-                replies.send(PartEndDoc { contents, keys: 0 }).await?;
-            }
+            Ok(()) => replies.send(PartEndDoc { contents, keys: 0 }).await?,
             Err(why) => {
                 missing(replies, format!("the value of `{key}` in store `{name}`: {why}")).await?;
             }
@@ -370,12 +391,12 @@ async fn registry(
     let mut items: Vec<_> = snapshot.items().collect();
     report_gaps(&snapshot, &items, replies).await?;
     let omitted = secrets::save(handles, &mut items, is_encrypted).await;
-    if omitted.is_unencrypted {
-        note(
-            replies,
-            "the backup has no secrets or certificates, because it is not encrypted".into(),
-        )
-        .await?;
+    if omitted.has_secrets {
+        let what = format!("the secrets, because this backup is not encrypted: {ENCRYPT}");
+        missing(replies, what).await?;
+    } else if omitted.has_others {
+        let text = "the backup has no certificates or webhooks, because it is not encrypted";
+        note(replies, text.into()).await?;
     }
     for name in omitted.unreadable {
         let why = "this node cannot read it: back up on a node that `quorate secret list` names";

@@ -4,10 +4,13 @@ use quorate_backup::{Committed, Contents, Error, Origin, Retention, Writer};
 use quorate_core::procedures::backup::parts::{Message, PartWriter, Receiver};
 use tokio::sync::mpsc;
 
+use super::export::export;
 use super::support::failure;
-use crate::handles::{REPLY_QUEUE, Replies};
+use super::wanted::{Scope, Wanted};
+use crate::handles::{NodeHandles, REPLY_QUEUE, Replies};
 use crate::protocol::backup::{
-    BackupDoc, CreatedDoc, ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc,
+    AppsDoc, BackupDoc, CreatedDoc, ExportReply, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc,
+    ReusedDoc,
 };
 use crate::protocol::{Code, Failure, Reply};
 
@@ -52,6 +55,18 @@ impl Saver {
         (label, *received, *total)
     }
 
+    /// Returns what an export of `scope` is to send, given what the location has.
+    pub async fn wanted(&mut self, scope: Scope) -> Wanted {
+        // A command's request could not list any number of blobs. The frequent backups have no command.
+        let is_wanted = move |contents: &Contents| match contents {
+            Contents::Image { .. } | Contents::Artifact { .. } => true,
+            Contents::Blob { .. } => scope == Scope::WithoutData,
+            _ => false,
+        };
+        let known = self.parts.0.reusable(is_wanted).await;
+        Wanted { scope, is_encrypted: self.parts.0.is_encrypted(), known }
+    }
+
     /// Processes all replies of an export that runs in this process.
     pub(super) async fn take_all<F: Future<Output = Result<(), Failure>>>(
         &mut self,
@@ -81,6 +96,7 @@ impl Saver {
                     Message::PartStart { label, bytes }
                 }
                 Some(ExportReply::PartEnd(PartEndDoc { contents, keys })) => {
+                    // A node of 0.3.0 sends an encrypted store in any case.
                     if let Contents::Store { name, newcomers_read_all: Some(_), .. } = &contents
                         && !self.parts.0.is_encrypted()
                     {
@@ -89,6 +105,16 @@ impl Saver {
                         self.receiver.notes.push(note);
                     }
                     Message::PartEnd((contents, keys))
+                }
+                Some(ExportReply::Boundary(_)) => {
+                    return self.parts.0.end_chunk().await.map_err(failure);
+                }
+                Some(ExportReply::Reused(ReusedDoc { contents })) => {
+                    return self.parts.0.reuse_part(contents).map_err(failure);
+                }
+                Some(ExportReply::Apps(AppsDoc { names })) => {
+                    self.parts.0.name_apps(names);
+                    return Ok(());
                 }
                 Some(ExportReply::Missing(MissingDoc { what })) => Message::Missing(what),
                 Some(ExportReply::Note(NoteDoc { text })) => Message::Note(text),
@@ -133,6 +159,18 @@ impl Saver {
         let backup = BackupDoc::from(&manifest);
         Ok(CreatedDoc { backup, location, encrypted, stored_bytes, deleted, retention_error })
     }
+}
+
+/// Exports `scope` of this node into `writer`. The caller [finishes](Saver::finish) the backup.
+pub(super) async fn take(
+    handles: &NodeHandles,
+    writer: Writer,
+    scope: Scope,
+) -> Result<Saver, Failure> {
+    let mut saver = Saver::new(writer);
+    let wanted = saver.wanted(scope).await;
+    saver.take_all(|replies| async move { export(handles, &wanted, &replies).await }).await?;
+    Ok(saver)
 }
 
 /// Returns a warning if a stored backup is incomplete or its retention policy could not be applied.

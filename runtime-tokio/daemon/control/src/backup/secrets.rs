@@ -2,19 +2,20 @@
 //! encrypted backup has the values. Any other has only the keys of artifacts, without which no program could
 //! be restored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_app_host::secrets::artifacts::{Artifact, ArtifactStore, EncryptedCopy};
-use quorate_app_host::secrets::{Known, PREFIX, key};
+use quorate_app_host::secrets::{Known, PREFIX, Secrets, key};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::program::secrets::SecretName;
 use quorate_core::apps::values::Name;
 use quorate_runtime_tokio::host::{secret, wall};
-use quorate_runtime_tokio::node::cluster::{Item, Read};
+use quorate_runtime_tokio::node::cluster::{Item, Read, WriteOptions};
 use quorate_secrets::{Sealed, Value};
 
-use super::support::refused;
+use super::support::{cluster_failure, refused};
+use super::wanted::Wanted;
 use crate::artifacts::{artifact_failure, open_key};
 use crate::handles::NodeHandles;
 use crate::protocol::Failure;
@@ -26,8 +27,10 @@ pub(super) const SAVED: &str = ".quorate/node/saved-secret/";
 /// What a backup lacks.
 #[derive(Debug, Default)]
 pub(super) struct Omitted {
-    /// Whether it has no secrets because it is not encrypted.
-    pub(super) is_unencrypted: bool,
+    /// Whether it lacks secrets of applications because it is not encrypted.
+    pub(super) has_secrets: bool,
+    /// The same for those that a new cluster can do without, such as certificates.
+    pub(super) has_others: bool,
     /// The secrets that this node cannot decrypt. Certificates do not count, since they are ordered again.
     pub(super) unreadable: Vec<String>,
     /// The applications that have an artifact whose key no running node provides.
@@ -55,13 +58,12 @@ pub(super) async fn save(
             continue;
         }
 
-        omitted.is_unencrypted |= !is_encrypted;
+        let is_needed = name.parse::<SecretName>().is_ok();
         match is_encrypted.then(|| sealed.open(name, &handles.node.identity())) {
             Some(Some(value)) => items.push(saved(name, &value, item)),
-            Some(None) if name.parse::<SecretName>().is_ok() => {
-                omitted.unreadable.push(name.to_owned());
-            }
-            _ => {}
+            Some(None) => omitted.unreadable.extend(is_needed.then(|| name.to_owned())),
+            None if is_needed => omitted.has_secrets = true,
+            None => omitted.has_others = true,
         }
     }
     omitted
@@ -73,9 +75,98 @@ fn saved(name: &str, value: &Value, item: Item) -> Item {
     Item { key: format!("{SAVED}{name}").into(), value, ..item }
 }
 
+/// Returns a snapshot's records of an application's secrets, with the revisions of `item`. Unless an
+/// encrypted snapshot is `wanted` with the program, that is only the key of its artifact.
+pub(super) async fn of_app(
+    handles: &NodeHandles,
+    definition: &Definition,
+    item: &Item,
+    wanted: Option<&Wanted>,
+) -> Result<Vec<Item>, Failure> {
+    let mut all = Vec::from_iter(save_artifact_key(handles, definition, item).await?);
+    if wanted.is_some_and(|it| it.is_encrypted) {
+        for (name, value) in open_of_app(handles, definition).await? {
+            all.extend(value.map(|value| saved(name.as_str(), &value, item.clone())));
+        }
+    }
+    Ok(all)
+}
+
+/// Describes the secrets that [`of_app`] leaves out.
+pub(super) async fn gaps_of_app(
+    handles: &NodeHandles,
+    definition: &Definition,
+    wanted: &Wanted,
+) -> Result<Vec<String>, Failure> {
+    let all = open_of_app(handles, definition).await?;
+    if !wanted.is_encrypted {
+        let what = if definition.stack.is_some() { "its project" } else { "its secrets" };
+        let gap = format!("{what}, because it is not encrypted: use `quorate backup enable`");
+        return Ok(if all.is_empty() { Vec::new() } else { vec![gap] });
+    }
+    let unreadable = all.iter().filter(|(_, value)| value.is_none());
+    Ok(unreadable.map(|(name, _)| format!("the secret {name}: this node cannot read it")).collect())
+}
+
+/// Returns the secrets of `definition` that are set, with their values if this node can read them.
+async fn open_of_app(
+    handles: &NodeHandles,
+    definition: &Definition,
+) -> Result<BTreeMap<SecretName, Option<Value>>, Failure> {
+    let mut all = BTreeMap::new();
+    for name in definition.all_secrets().cloned().collect::<BTreeSet<_>>() {
+        let found = handles.node.cluster().get(key(name.as_str()), Read::Local).await;
+        if let (_, Some(item)) = found.map_err(|error| cluster_failure(handles, &error))? {
+            let sealed = Sealed::decode(&item.value);
+            let value = sealed.and_then(|it| it.open(name.as_str(), &handles.node.identity()));
+            all.insert(name, value);
+        }
+    }
+    Ok(all)
+}
+
+/// Sets the secrets of `definition` that the cluster lacks to their `saved` values. One that it has
+/// stays, since another application may use it. Returns advice about those that differ.
+pub(super) async fn restore_of_app(
+    handles: &NodeHandles,
+    definition: &Definition,
+    saved: &[Item],
+) -> Result<Vec<String>, Failure> {
+    let failed = |error| cluster_failure(handles, &error);
+    let secrets = Secrets::new(&handles.node);
+    let known = secrets.load(Read::Linearizable).await.map_err(failed)?;
+    let current = open_of_app(handles, definition).await?;
+
+    let mut todo = Vec::new();
+    for name in definition.all_secrets().cloned().collect::<BTreeSet<_>>() {
+        let saved_key = format!("{SAVED}{name}");
+        let Some(item) = saved.iter().find(|item| item.key == saved_key) else { continue };
+        match current.get(&name) {
+            Some(Some(value)) if value.expose() != item.value => todo.push(format!(
+                "the secret {name} differs from the one in the backup, and was kept: check that \
+                 `{}` works with it",
+                definition.name
+            )),
+            Some(_) => {}
+            None => {
+                let value = Value::from(item.value.to_vec());
+                let sealed = secrets.seal(name.as_str(), &value, &known).await;
+                let sealed = sealed.map_err(|error| refused(error.to_string()))?;
+                let if_absent = WriteOptions { previous: Some(0), ..WriteOptions::default() };
+                let cluster = handles.node.cluster();
+                cluster
+                    .put(key(name.as_str()), sealed.encode(), if_absent)
+                    .await
+                    .map_err(failed)?;
+            }
+        }
+    }
+    Ok(todo)
+}
+
 /// Returns a snapshot's record of the key of an application's artifact, with the revisions of `item`. The
 /// store, and so the artifact, may outlive the registry.
-pub(super) async fn save_artifact_key(
+async fn save_artifact_key(
     handles: &NodeHandles,
     definition: &Definition,
     item: &Item,

@@ -1,6 +1,7 @@
 //! The options and documents of backups.
 
 use quorate_backup::{Contents, Manifest, Origin};
+use quorate_core::apps::image::unpinned;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -34,13 +35,23 @@ pub struct RestoreOptions {
     pub min_revision: u64,
 }
 
+/// What a command tells the node about the location to which it writes an export.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ExportReceiver {
+    /// The parts that it has already.
+    pub known: Vec<Contents>,
+}
+
 one_of! {
     /// What an export sends between the bytes of its parts.
     pub enum ExportReply {
         /// The first reply of a backup.
         Exporting(Origin),
         PartStart(PartStartDoc),
+        Boundary(BoundaryDoc),
         PartEnd(PartEndDoc),
+        Reused(ReusedDoc),
+        Apps(AppsDoc),
         Missing(MissingDoc),
         Note(NoteDoc),
     }
@@ -73,6 +84,37 @@ pub struct PartEndDoc {
 
 impl Document for PartEndDoc {
     const TAGS: Tags<'static> = Tags::answer("backup", "part_end");
+}
+
+/// A place in a part where a chunk should end, because what follows may recur elsewhere.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupBoundary")]
+pub struct BoundaryDoc {}
+
+impl Document for BoundaryDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "boundary");
+}
+
+/// A whole part, whose bytes the receiver has said that it has.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupReusedPart")]
+pub struct ReusedDoc {
+    pub contents: Contents,
+}
+
+impl Document for ReusedDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "reused");
+}
+
+/// The applications in the backup.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupApps")]
+pub struct AppsDoc {
+    pub names: Vec<String>,
+}
+
+impl Document for AppsDoc {
+    const TAGS: Tags<'static> = Tags::answer("backup", "apps");
 }
 
 /// Something could not be exported, so the backup is incomplete.
@@ -141,8 +183,14 @@ pub struct BackupDoc {
     pub blobs: u64,
     /// The number of registry keys, or `None` if the backup has no registry.
     pub registry_keys: Option<u64>,
-    /// The databases in the backup, each as `APPLICATION/DATABASE`.
+    /// The applications that the backup defines. Backups of 0.3.0 name only those with data.
+    #[serde(default)]
+    pub apps: Vec<String>,
+    /// The databases, replicated directories and volumes in the backup, each as `APPLICATION/DATABASE`.
     pub databases: Vec<String>,
+    /// The names of the container images in the backup, which no registry has.
+    #[serde(default)]
+    pub images: Vec<String>,
     pub missing: Vec<String>,
     pub notes: Vec<String>,
     /// What no backup of this kind contains. `notes` has what depends on the data.
@@ -176,7 +224,9 @@ impl From<&Manifest> for BackupDoc {
             keys: 0,
             blobs: 0,
             registry_keys: None,
+            apps: manifest.apps.clone(),
             databases: Vec::new(),
+            images: Vec::new(),
             missing: manifest.missing.clone(),
             notes: manifest.notes.clone(),
             left_out: Vec::new(),
@@ -190,10 +240,17 @@ impl From<&Manifest> for BackupDoc {
                 }
                 Contents::Blob { .. } => doc.blobs += 1,
                 Contents::Registry { .. } => doc.registry_keys = Some(part.keys),
-                Contents::Database { app, name, .. } => doc.databases.push(format!("{app}/{name}")),
+                Contents::Database { app, name, .. } => {
+                    doc.apps.push(app.clone());
+                    doc.databases.push(format!("{app}/{name}"));
+                }
+                Contents::Image { image, .. } => doc.images.push(unpinned(&image.name).to_owned()),
                 _ => {}
             }
         }
+        doc.apps.sort();
+        doc.apps.dedup();
+        doc.images.dedup();
         // A snapshot of one application has no store, and its registry has only the definition.
         let is_of_node = !doc.stores.is_empty();
         let kinds = [
@@ -202,7 +259,10 @@ impl From<&Manifest> for BackupDoc {
                 is_of_node && doc.registry_keys.is_some(),
                 "leases with their keys, locks and services",
             ),
-            (!doc.databases.is_empty(), "applications' files other than databases and `files`"),
+            (
+                !doc.databases.is_empty(),
+                "files outside the applications' volumes and replicated data",
+            ),
         ];
         doc.left_out = kinds.iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect();
         doc

@@ -8,15 +8,20 @@ use crate::operation::{BYTES, Operation, get, post};
 use crate::routing::erased;
 use crate::schemas::of;
 
+const PASSPHRASE: &[(&str, &str)] =
+    &[(backups::PASSPHRASE, "The backup's passphrase; by default the cluster's recovery key")];
+
 pub(super) const OPERATIONS: &[Operation] = &[
     get("/v1/backup", "downloadBackup", Owner)
-        .summary("Download a backup of everything, as one unencrypted file")
+        .summary("Download a backup of everything, as one encrypted file")
         .handler(|| erased(backups::download))
+        .headers(PASSPHRASE)
         .gives(BYTES)
         .cli(&["backup create"]),
     post("/v1/backup/restore", "restoreBackup", Owner)
-        .summary("Restore the unencrypted backup file in the body")
+        .summary("Restore the backup file in the body")
         .handler(|| erased(backups::restore))
+        .headers(PASSPHRASE)
         .query(&[
             ("store", "Restore only this store"),
             ("into", "Restore that store under this name"),

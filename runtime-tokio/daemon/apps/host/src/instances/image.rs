@@ -1,4 +1,4 @@
-//! Looks up or fetches an image on any node.
+//! Looks up, fetches or reads an image on any node.
 
 use std::io;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use quorate_core::apps::image::choice::{Details, Found};
 use quorate_core::apps::image::{Presence, is_pinned};
 use quorate_core::machine::NodeId;
 use quorate_programs::backend::images::{self as engine, Image, ImageError};
-use quorate_programs::images::Need;
+use quorate_programs::images::{Archive, Images, Need, ReadError};
 use quorate_runtime_tokio::net::messages::{Trailing, read_with_trailer, write_messages};
 use quorate_runtime_tokio::net::streams::Stream;
 use tokio::time::timeout;
@@ -40,6 +40,22 @@ impl Instances {
             found.map_err(io::Error::from)??
         };
         Ok(Found::new(node, presence, details))
+    }
+
+    /// Begins to read the archive of a pinned image from `node`, whose processor is `machine`.
+    pub async fn read_image(
+        &self,
+        node: NodeId,
+        image: &str,
+        machine: &str,
+    ) -> Result<Archive, ReadError> {
+        Archive::open((&self.node, &self.streams), node, image, machine).await
+    }
+
+    /// Returns this node's images, if it runs applications.
+    #[must_use]
+    pub fn images(&self) -> Option<&Images> {
+        self.apps.as_ref().map(|apps| &apps.local.provisions.images)
     }
 
     /// Returns whether `node` can pull a pinned image that it already has.

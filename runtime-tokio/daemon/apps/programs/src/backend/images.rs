@@ -15,8 +15,8 @@ use quorate_runtime_tokio::node::cluster::ClusterError;
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
 
-use super::engine::{Engine, EngineError, EngineResponse};
-pub(crate) use super::engine::{Upload, Uploader};
+use super::engine::{Engine, EngineError};
+pub(crate) use super::engine::{EngineResponse, Upload, Uploader};
 
 /// Time without a report of progress after which a pull is given up.
 const PULL_TIMEOUT: Duration = Duration::from_secs(120);

@@ -18,9 +18,9 @@ use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::procedures::Registry;
 use quorate_runtime_tokio::net::messages::{read_message, write_messages};
-use quorate_runtime_tokio::net::streams::Stream;
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::node::peers;
-use quorate_runtime_tokio::task;
+use quorate_runtime_tokio::{Node, task};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
@@ -36,7 +36,7 @@ const ROOM: &str = "app-images";
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Time without progress after which a transfer is given up. An engine is silent while it writes or
 /// unpacks a whole archive.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of times that the nodes are asked for an image that none offers. One that has only just joined
 /// may not know the holder yet, or be known to it.
 const SEARCHES: u32 = 3;
@@ -51,16 +51,16 @@ const MAX_STREAMS: usize = 256;
 const MAX_ARCHIVES: usize = 4;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Request {
-    image: String,
+pub(super) struct Request {
+    pub(super) image: String,
     /// The receiver's processor architecture.
-    machine: String,
+    pub(super) machine: String,
     /// Whether the archive is to follow the answer.
-    wants_archive: bool,
+    pub(super) wants_archive: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+pub(super) enum Answer {
     Missing,
     /// The node has the image for this other processor architecture.
     OtherMachine(String),
@@ -70,14 +70,14 @@ enum Answer {
 
 /// What a copy must have in common with its original.
 #[derive(Debug, Serialize, Deserialize)]
-struct Identity {
-    id: String,
-    created_us: i64,
-    layers: Vec<String>,
+pub(super) struct Identity {
+    pub(super) id: String,
+    pub(super) created_us: i64,
+    pub(super) layers: Vec<String>,
 }
 
 impl Identity {
-    fn of(image: &Image) -> Option<Identity> {
+    pub(super) fn of(image: &Image) -> Option<Identity> {
         let details = image.details()?;
         Some(Identity { id: details.id, created_us: details.created_us, layers: image.layers() })
     }
@@ -85,7 +85,7 @@ impl Identity {
 
 /// Why a transfer from one node failed.
 #[derive(Debug, thiserror::Error)]
-enum TransferError {
+pub(super) enum TransferError {
     #[error("the connection has failed: {0}")]
     Connection(#[from] io::Error),
     #[error("the transfer has stalled")]
@@ -103,7 +103,7 @@ enum TransferError {
 }
 
 impl Answer {
-    fn into_identity(self) -> Result<Identity, TransferError> {
+    pub(super) fn into_identity(self) -> Result<Identity, TransferError> {
         match self {
             Answer::Missing => Err(TransferError::Gone),
             Answer::OtherMachine(machine) => Err(TransferError::OtherMachine(machine)),
@@ -166,14 +166,7 @@ impl Images {
         wants_archive: bool,
     ) -> Result<(Answer, Stream), TransferError> {
         let request = Request { image: image.to_owned(), machine: ARCH.to_owned(), wants_archive };
-        let send = async {
-            let mut stream = peers::open(&self.node, &self.streams, peer, ROOM).await?;
-            write_messages(&mut stream, &[request]).await?;
-            Ok::<_, TransferError>(stream)
-        };
-        let mut stream = timeout(TIMEOUT, send).await??;
-        let answer = timeout(STALL_TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await??;
-        Ok((answer, stream))
+        ask(&self.node, &self.streams, peer, request).await
     }
 
     async fn copy_from(&self, peer: NodeId, image: &str) -> Result<Image, TransferError> {
@@ -258,6 +251,22 @@ impl Images {
     }
 }
 
+pub(super) async fn ask(
+    node: &Node,
+    streams: &Streams,
+    peer: NodeId,
+    request: Request,
+) -> Result<(Answer, Stream), TransferError> {
+    let send = async {
+        let mut stream = peers::open(node, streams, peer, ROOM).await?;
+        write_messages(&mut stream, &[request]).await?;
+        Ok::<_, TransferError>(stream)
+    };
+    let mut stream = timeout(TIMEOUT, send).await??;
+    let answer = timeout(STALL_TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await??;
+    Ok((answer, stream))
+}
+
 /// Sends the pieces of the archive of the image `id`.
 async fn send(stream: &mut Stream, id: &str) -> Result<(), TransferError> {
     let saved = timeout(STALL_TIMEOUT, engine::save(id)).await?;
@@ -277,15 +286,22 @@ async fn send(stream: &mut Stream, id: &str) -> Result<(), TransferError> {
 
 /// Passes an archive on to the engine. If the engine stops reading, its response has the cause.
 async fn receive(stream: &mut Stream, uploader: Uploader) -> Result<(), TransferError> {
-    while let Some(piece) = timeout(STALL_TIMEOUT, read_piece(stream)).await?? {
+    while let Some(piece) = next_piece(stream).await? {
         if !timeout(STALL_TIMEOUT, uploader.send(piece)).await? {
             return Ok(());
         }
     }
+    Ok(timeout(STALL_TIMEOUT, uploader.finish()).await?)
+}
+
+/// Returns the next piece of an archive, or `None` once the sender has confirmed that it is whole.
+pub(super) async fn next_piece(stream: &mut Stream) -> Result<Option<Bytes>, TransferError> {
+    if let Some(piece) = timeout(STALL_TIMEOUT, read_piece(stream)).await?? {
+        return Ok(Some(piece));
+    }
     let verdict: Result<(), String> =
         timeout(TIMEOUT, read_message(stream, MAX_MESSAGE_BYTES)).await??;
-    verdict.map_err(TransferError::Sender)?;
-    Ok(timeout(STALL_TIMEOUT, uploader.finish()).await?)
+    verdict.map(|()| None).map_err(TransferError::Sender)
 }
 
 async fn read_piece(stream: &mut Stream) -> io::Result<Option<Bytes>> {

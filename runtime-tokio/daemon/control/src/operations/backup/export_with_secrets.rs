@@ -2,14 +2,16 @@
 
 use crate::backup::backups;
 use crate::backup::export::export;
+use crate::backup::wanted::Wanted;
 use crate::declaration::prelude::*;
-use crate::protocol::backup::ExportReply;
+use crate::protocol::backup::{ExportReceiver, ExportReply};
 
 pub(super) const DECLARATION: Declaration = declare::<ExportWithSecrets>();
 
 /// Streams the contents of a backup, with the values of the secrets. The caller must encrypt the backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ExportWithSecrets;
+#[serde(transparent)]
+pub struct ExportWithSecrets(pub Option<ExportReceiver>);
 
 impl Operation for ExportWithSecrets {
     const FAMILY: Family = Family::Backup;
@@ -26,6 +28,6 @@ impl Operation for ExportWithSecrets {
         replies: &Replies<ExportReply>,
     ) -> Result<(), Failure> {
         backups(context.handles)?;
-        export(context.handles, true, replies).await
+        export(context.handles, &Wanted::by_command(self.0, true), replies).await
     }
 }

@@ -10,20 +10,27 @@ use crate::client::output::{Output, Show};
 use crate::client::text::{size, utc};
 use crate::protocol::Failure;
 use crate::protocol::backup::{
-    BackupDoc, BackupStatusDoc, CreatedDoc, MissingDoc, NoteDoc, PartEndDoc, PartStartDoc,
-    ProgressDoc, RestoredDoc,
+    AppsDoc, BackupDoc, BackupStatusDoc, BoundaryDoc, CreatedDoc, MissingDoc, NoteDoc, PartEndDoc,
+    PartStartDoc, ProgressDoc, RestoredDoc, ReusedDoc,
 };
 
 pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// Counts and lists `names`, as in `2 images (api, web)`, unless there is none.
+fn named(names: &[String], noun: &str) -> Option<String> {
+    (!names.is_empty())
+        .then(|| format!("{} ({})", count(names.len() as u64, noun), names.join(", ")))
+}
+
 /// Says what a backup contains.
 #[must_use]
 pub fn contents(backup: &BackupDoc) -> String {
+    let images = named(&backup.images, "image");
     // A snapshot of one application has no store.
     if backup.stores.is_empty() && !backup.databases.is_empty() {
-        return backup.databases.join(", ");
+        return backup.databases.iter().cloned().chain(images).collect::<Vec<_>>().join(", ");
     }
     let mut parts = vec![format!(
         "{} with {}",
@@ -34,9 +41,8 @@ pub fn contents(backup: &BackupDoc) -> String {
     parts.extend(
         backup.registry_keys.map(|keys| format!("the registry with {}", count(keys, "key"))),
     );
-    parts.extend(
-        (!backup.databases.is_empty()).then(|| count(backup.databases.len() as u64, "database")),
-    );
+    parts.extend(named(&backup.apps, "application"));
+    parts.extend(images);
     parts.join(", ")
 }
 
@@ -89,9 +95,16 @@ pub fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
 impl Show for CreatedDoc {
     fn show(&self, output: &mut Output) -> io::Result<()> {
         let CreatedDoc { backup, location, encrypted, stored_bytes, deleted, .. } = self;
-        let encrypted = if *encrypted { ", encrypted" } else { "" };
+        let encrypted = if *encrypted { ", encrypted" } else { ", not encrypted" };
         writeln!(output, "backup {} in {location}", backup.id)?;
         writeln!(output, "contents  {}", contents(backup))?;
+        if !backup.stores.is_empty() && !backup.databases.is_empty() {
+            let owners = backup.databases.iter().filter_map(|it| Some(it.split_once('/')?.0));
+            let mut owners: Vec<&str> = owners.collect();
+            owners.dedup();
+            let owners = owners.join(", ");
+            writeln!(output, "data      the volumes, databases and replicated files of {owners}")?;
+        }
         writeln!(
             output,
             "size      {}; {} written{encrypted}",
@@ -121,4 +134,5 @@ macro_rules! never_printed {
     };
 }
 
+never_printed!(AppsDoc, BoundaryDoc, ReusedDoc);
 never_printed!(Origin, PartStartDoc, PartEndDoc, MissingDoc, NoteDoc, ProgressDoc, RestoredDoc);
