@@ -100,7 +100,7 @@ quorate_machine::limit!(pub MAX_ITEMS: usize, 1..=8);
 /// The cluster's linearizable store of keys, leases and locks. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Registry {
-    /// The index of the last applied entry. It is never below the revision.
+    /// The index of the last applied entry. Below level 5 it is never below the revision.
     index: u64,
     revision: u64,
     clock_ms: u64,
@@ -425,7 +425,8 @@ impl Registry {
     /// Checks the registry's invariants, and returns a description of the first violation.
     fn validate(&self) -> Result<(), &'static str> {
         self.history.validate(self.revision)?;
-        ensure(self.revision <= self.index, "the revision is above the index")?;
+        let may_be_ahead = self.level >= Level::V5;
+        ensure(self.revision <= self.index || may_be_ahead, "the revision is above the index")?;
         if self.revision == 0 {
             let nothing = self.keys.is_empty() && self.leases.is_empty() && self.names.is_empty();
             let nothing = nothing && self.timers.is_empty() && self.bytes == 0;

@@ -13,7 +13,7 @@ use quorate_store::membership::State;
 use super::{Node, PARTING_MS, Step};
 
 // Every admitted peer supports level 4. A higher level needs a feature bit, which `cluster_link_opened` reads.
-const _: () = assert!(matches!(Level::LATEST, Level::V4));
+const _: () = assert!(matches!(Level::LATEST, Level::V5));
 
 impl Node {
     /// See [`Cluster::attach_snapshot_disk`](cluster::Cluster::attach_snapshot_disk).
@@ -34,7 +34,8 @@ impl Node {
 
     /// Notifies the cluster of a new link, and of what the peer supports.
     pub(super) fn cluster_link_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        let level = Level::V4.number();
+        let is_latest = self.children.handshake.knows(peer, feature::CLUSTER_LEVEL_5);
+        let level = if is_latest { Level::V5 } else { Level::V4 }.number();
         self.feed_cluster(step, Input::Command(cluster::Command::PeerLevel { peer, level }));
         if self.children.handshake.knows(peer, feature::CLUSTER_EXTENSIONS) {
             self.children.cluster.enable_extensions(peer);

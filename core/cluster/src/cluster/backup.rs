@@ -19,10 +19,8 @@ use quorate_machine::{Input, Machine, WallTime};
 use super::message::{ClusterId, Error, Event, InitialContents, InitialState, Record, State};
 use super::{Cluster, GENERATION, Step};
 use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Repair, Snapshot};
+pub use crate::registry::kv::MAX_REVISION;
 use crate::registry::{Item, Level, Registry};
-
-/// Revisions stay below this, so that JSON parsers that use doubles read them exactly.
-pub const MAX_REVISION: u64 = 1 << 53;
 
 /// The rate at which [`short_first_revision`] grows, and the time from which it counts: 2020.
 const REVISIONS_PER_MS: u64 = 100;

@@ -163,7 +163,7 @@ impl Cluster {
             Ok(registry) => registry,
             Err(error) => return step.emit_now(Event::Answer { ticket, result: Err(error) }),
         };
-        let last = registry.index();
+        let last = registry.index().max(registry.revision());
         let since = next_generation(last.max(self.since));
         bug!(tokens_go_on_from_the_lost_log => let since = last + 1);
         let members = Members::of([step.cx.me]);

@@ -5,6 +5,8 @@
 //! then nothing is sent or stored that an older member cannot read. The only member of a new, restored or recovered
 //! cluster therefore raises it at once, and the command that created the cluster is answered after that.
 //!
+//! A level above [`Level::AUTOMATIC`] is entered only on [`Request::Upgrade`], and until then is not reported.
+//!
 //! **Safety does not depend on that check.** A version that lacks the level halts when the entry is committed. Snapshots
 //! that replace the entry have a new format version, and [`Record::Level`] follows each of them, also on a witness.
 
@@ -24,7 +26,7 @@ use crate::registry::{Level, Reply};
 pub struct Levels {
     /// The cluster's level.
     pub cluster: u8,
-    /// The highest level that this node supports.
+    /// The highest level that this node supports, among those that the cluster has or reaches by itself.
     pub supported: u8,
     /// The highest level that each member supports, up to this node's own. `None` if there is no link to it.
     pub members: Vec<(NodeId, Option<u8>)>,
@@ -67,8 +69,9 @@ impl Cluster {
     /// Returns the cluster's feature level and the levels that its members support.
     #[must_use]
     pub fn levels(&self) -> Levels {
-        let members = self.log.members().all().map(|node| (node, self.level_of(&node))).collect();
-        let supported = self.supported.number();
+        let supported = self.supported.number().min(Level::AUTOMATIC.number().max(self.level));
+        let level_of = |node: NodeId| (node, self.level_of(&node).map(|it| it.min(supported)));
+        let members = self.log.members().all().map(level_of).collect();
         let is_unverified = |node: &NodeId| {
             let known = self.last_levels.get(node).map_or(self.level, |last| self.level.max(*last));
             self.level_of(node).is_none() && known < supported
@@ -118,7 +121,8 @@ impl Cluster {
 
     /// Returns the level to which this node, as the leader, can raise the cluster now.
     pub(super) fn next_level(&self) -> Option<u8> {
-        let above = self.registry.level().number() + 1..=self.supported.number();
+        let highest = self.supported.min(Level::AUTOMATIC);
+        let above = self.registry.level().number() + 1..=highest.number();
         above.rev().find(|level| self.rises && self.check_upgrade(*level).is_ok())
     }
 

@@ -34,6 +34,9 @@ pub use select::{PendingRead, Selection};
 pub use txn::Outcome;
 pub use watches::{KeyEvent, MAX_WATCHES, Update, Watch, WatchError, Watches};
 
+/// Revisions stay below this, so that JSON parsers that use doubles read them exactly.
+pub const MAX_REVISION: u64 = 1 << 53;
+
 /// The limits on a registry's size. They are in the log, because they decide what is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Quota {
@@ -171,6 +174,11 @@ impl Registry {
                 quota.history_ms = history_ms.unwrap_or(quota.history_ms);
             }
             Command::Import { ref items, ref deleted } => self.import(turn, items, deleted)?,
+            Command::Advance(revision) if revision >= MAX_REVISION => return Err(Error::Malformed),
+            Command::Advance(revision) => {
+                self.revision = self.revision.max(revision);
+                self.versions.compacted = self.revision;
+            }
         }
         Ok(Reply { revision: self.revision, outcomes })
     }

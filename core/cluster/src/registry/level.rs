@@ -70,6 +70,8 @@ pub enum Level {
     V3 = 3,
     /// Revisions without gaps for [etcd's requests](super::kv), and one view of a full registry on all members.
     V4 = 4,
+    /// Revisions can [jump ahead](kv::Command::Advance) of the log's index, for a restore into a running cluster.
+    V5 = 5,
 }
 
 /// The limits that decide whether a command is refused. Members that disagreed on one would diverge.
@@ -91,12 +93,16 @@ pub(super) struct Limits {
 
 impl Level {
     /// The highest level that this version supports.
-    pub const LATEST: Level = Level::V4;
+    pub const LATEST: Level = Level::V5;
+
+    /// The highest level that a cluster reaches by itself. Only a restore needs more, and asks for it, so that
+    /// other clusters still admit version 0.3.
+    pub const AUTOMATIC: Level = Level::V4;
 
     /// The level with this number, if this version knows it.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Level> {
-        [Level::V1, Level::V2, Level::V3, Level::V4]
+        [Level::V1, Level::V2, Level::V3, Level::V4, Level::V5]
             .into_iter()
             .find(|level| level.number() == number)
     }
@@ -124,7 +130,7 @@ impl Level {
                 names: MAX_NAMES,
                 candidates: MAX_CANDIDATES,
             },
-            Level::V3 | Level::V4 => Limits {
+            Level::V3 | Level::V4 | Level::V5 => Limits {
                 key_bytes: v3::MAX_KEY_BYTES,
                 value_bytes: v3::MAX_VALUE_BYTES,
                 keys: v3::MAX_KEYS,
@@ -155,7 +161,9 @@ impl Act {
     pub(super) fn can_skip_revision(&self) -> bool {
         match self {
             Act::Beat { .. } | Act::Aspire { .. } | Act::Command(Command::Revoke { .. }) => true,
-            Act::Command(Command::Kv(command)) => !matches!(**command, kv::Command::Import { .. }),
+            Act::Command(Command::Kv(command)) => {
+                !matches!(**command, kv::Command::Import { .. } | kv::Command::Advance(_))
+            }
             Act::Command(_) => false,
         }
     }
@@ -179,7 +187,14 @@ impl Command {
             | Command::Withdraw { name: _, lease: _ }
             | Command::Release { name: _, token: _ }
             | Command::StepDown { name: _, to: _ } => Level::V1,
-            Command::Kv(_) => Level::V3,
+            Command::Kv(command) => match **command {
+                kv::Command::Txn(_)
+                | kv::Command::Compact(_)
+                | kv::Command::Grant { .. }
+                | kv::Command::SetQuota { .. }
+                | kv::Command::Import { .. } => Level::V3,
+                kv::Command::Advance(_) => Level::V5,
+            },
         }
     }
 }

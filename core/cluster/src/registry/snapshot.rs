@@ -125,7 +125,7 @@ impl Registry {
 
     /// Raises a registry that [`from_items`](Self::from_items) has built to the latest level.
     pub(crate) fn at_latest_level(mut self) -> Registry {
-        self.level = Level::LATEST;
+        self.level = Level::AUTOMATIC;
         // Nothing precedes the first revision, so a watch may start there, as in etcd.
         if self.revision == 1 {
             self.history = History::default();

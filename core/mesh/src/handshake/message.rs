@@ -19,8 +19,10 @@ pub mod feature {
     /// The node decodes the consensus messages of adaptive timing and of repair. Only a host that
     /// stores the journal's seal advertises it, so it is not part of [`ALL`].
     pub const CLUSTER_EXTENSIONS: u64 = 1 << 12;
+    /// The node supports the cluster's feature level 5.
+    pub const CLUSTER_LEVEL_5: u64 = 1 << 16;
     /// All features that the state machines support.
-    pub const ALL: u64 = REQUIRED;
+    pub const ALL: u64 = REQUIRED | CLUSTER_LEVEL_5;
 }
 
 /// The parameters that a node sends about itself in a handshake.

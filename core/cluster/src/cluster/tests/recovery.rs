@@ -45,6 +45,33 @@ fn recovery_retains_the_registry_and_raises_tokens() {
 }
 
 #[test]
+fn tokens_stay_above_an_advanced_revision_through_restarts_and_a_recovery() {
+    let first = 7 * GENERATION;
+    let advance = || registry::Command::Kv(registry::kv::Command::Advance(first).into());
+    let (mut net, _) = three_and_a_holder();
+    assert!(net.change(0, advance()).is_err(), "it needs level 5");
+    (0..3).for_each(|node| super::upgrade::advertise(&mut net, node, 5));
+    assert!(net.ask(0, 5_000, Request::Upgrade { level: 5 }).is_ok());
+
+    let follower = net.follower();
+    assert_eq!(net.change(follower, advance()), Ok(Reply::Done { revision: first }));
+    let lease = net.lease(0, 60_000);
+    assert!(lease > first);
+    net.run_ms(500);
+    net.assert_equal();
+    let registry = net.hosts[0].cluster.registry();
+    assert_eq!(Registry::decode(&registry.encode()).as_ref(), Ok(registry));
+    assert!(registry.oldest() >= first, "a watch of the lost cluster ends");
+
+    (0..3).for_each(|node| net.crash(node));
+    net.restart(0);
+    net.cut.extend([(0, 1), (0, 2)]);
+    net.run_ms(4_000);
+    assert!(recover(&mut net, 0, &[1, 2]).is_ok());
+    assert!(net.lease(0, 60_000) > lease + GENERATION / 2);
+}
+
+#[test]
 fn a_lost_majority_that_comes_back_may_be_added() {
     let (mut net, _) = three_and_a_holder();
     net.crash(1);

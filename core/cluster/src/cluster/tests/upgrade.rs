@@ -62,7 +62,7 @@ fn a_new_cluster_is_at_the_latest_level_when_its_creation_is_answered() {
         net.run_ms(1);
     }
     assert!(is_answered(&net));
-    assert_eq!(net.hosts[0].cluster.registry().level(), Level::LATEST);
+    assert_eq!(net.hosts[0].cluster.registry().level(), Level::AUTOMATIC);
 }
 
 #[test]
@@ -85,6 +85,23 @@ fn a_cluster_rises_by_itself_as_far_as_every_member_supports() {
     advertise(&mut net, 2, 4);
     net.run_ms(1_000);
     assert_eq!(levels(&net), [4; 3]);
+}
+
+#[test]
+fn level_5_is_entered_only_on_request() {
+    let mut net = Net::cluster(3);
+    (0..3).for_each(|node| upgrade(&mut net, node));
+    (0..3).for_each(|node| advertise(&mut net, node, 5));
+    net.run_ms(6_000);
+    let levels = |net: &Net| {
+        let levels = net.hosts[0].cluster.levels();
+        (levels.cluster, levels.supported)
+    };
+    assert_eq!(levels(&net), (4, 4));
+
+    assert!(net.ask(0, 5_000, Request::Upgrade { level: 5 }).is_ok());
+    net.run_ms(500);
+    assert_eq!(levels(&net), (5, 5));
 }
 
 #[test]

@@ -47,6 +47,9 @@ pub enum Command {
         /// The keys to delete first.
         deleted: Vec<Bytes>,
     },
+    /// Raises the revision to at least this one, so that later revisions and fencing tokens are above those of
+    /// a lost cluster. The history is compacted, because it does not explain that cluster's revisions. Feature level 5.
+    Advance(u64),
 }
 
 impl Command {
@@ -59,7 +62,10 @@ impl Command {
                 let items = items.iter().map(|item| item.key.len() + item.value.len());
                 items.chain(deleted.iter().map(Bytes::len)).map(|bytes| PART_BYTES + bytes).sum()
             }
-            Command::Compact(_) | Command::Grant { .. } | Command::SetQuota { .. } => PART_BYTES,
+            Command::Compact(_)
+            | Command::Grant { .. }
+            | Command::SetQuota { .. }
+            | Command::Advance(_) => PART_BYTES,
         }
     }
 }
