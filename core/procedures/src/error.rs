@@ -59,6 +59,8 @@ pub enum Refusal {
     NotEligible { reason: String },
     LacksDatabase(Name, NodeId),
     LockLost,
+    WasNotRestored,
+    ContinuesOn(NodeId),
 
     HasOwnData,
 
@@ -203,6 +205,14 @@ impl Refusal {
                 naming.node(*node)
             ),
             Refusal::LockLost => format!("this node has lost the lock of `{name}`: try again"),
+            Refusal::WasNotRestored => format!(
+                "the cluster has another application `{name}`, which was left as it is: to replace it, run \
+                 `quorate backup restore LOCATION --app {name}`"
+            ),
+            Refusal::ContinuesOn(node) => format!(
+                "the restore of `{name}` has begun on {}: run the command there, or remove that node if it is lost",
+                naming.node(*node)
+            ),
             Refusal::HasOwnData => format!(
                 "`{name}` already has data of its own, which `--take-over` would replace: deploy without that \
                  option, or choose another `--name`"

@@ -7,9 +7,13 @@
 //!   is down, and the other replicas receive each swap like any other change.
 //! - **While it runs nowhere**, on any eligible node, even if no replica is left. See [`offline`].
 //!
-//! [`saved_app`] restores one application from a backup, and [`new_node`] a whole backup.
+//! From a backup, [`saved_app`] replaces one application and [`new_app`] adds one. A whole backup goes to a
+//! [`new_node`] or an [`empty_cluster`], and [`choice`] finds it among those of several meshes.
 
 mod admission;
+pub mod choice;
+pub mod empty_cluster;
+pub mod new_app;
 pub mod new_node;
 pub mod offline;
 mod planning;
