@@ -204,7 +204,7 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
         AppAction::RestoreTime => format!("app restore shop --at {RESTORE_AGE:?} --yes"),
         AppAction::RestoreBackup => {
             let line = format!(
-                "backup restore backups/ --id {} --app shop --yes",
+                "backup restore backups/ --passphrase-file passphrase --id {} --app shop --yes",
                 world.backup.borrow().as_ref()?.id
             );
             let mut notes = world.notes.borrow_mut();

@@ -204,7 +204,12 @@ pub async fn restore_cluster(world: &World) {
     world.shop.borrow_mut().uploads.restore(backup.finished);
     world.shop.borrow_mut().acknowledged = backup.orders.unwrap_or_default();
     world.boot(FOUNDER, "up").await;
-    let restored = world.run(FOUNDER, &format!("backup restore backups/ --id {}", backup.id)).await;
+    let restored = world
+        .run(
+            FOUNDER,
+            &format!("backup restore backups/ --passphrase-file passphrase --id {}", backup.id),
+        )
+        .await;
     require!(Recovery, restored.is_ok(), "the backup cannot be restored: {}", restored.stderr);
     world.stop(FOUNDER).await;
     CLUSTER.into_iter().for_each(|host| world.start(host));

@@ -101,6 +101,8 @@ async fn perform(world: Rc<World>, host: Host, action: Action) {
 async fn set_up(world: &World) {
     fs::write("secret", "0123456789abcdef0123456789abcdef\n")
         .and_then(|()| fs::set_permissions("secret", fs::Permissions::from_mode(0o600)))
+        .and_then(|()| fs::write("passphrase", "correct horse"))
+        .and_then(|()| fs::set_permissions("passphrase", fs::Permissions::from_mode(0o600)))
         .and_then(|()| {
             fs::write("web.toml", "name = \"web\"\nmode = \"pool\"\ncount = 2\nrun = [\"web\"]\n")
         })

@@ -220,7 +220,8 @@ async fn visible(world: &World, host: Host) -> Backup {
 
 async fn back_up(world: &World, host: Host) {
     let mut backup = visible(world, host).await;
-    let output = world.run(host, "backup create backups/ --json").await;
+    let output =
+        world.run(host, "backup create backups/ --passphrase-file passphrase --json").await;
     if !output.is_ok() {
         return;
     }
@@ -240,7 +241,12 @@ async fn back_up(world: &World, host: Host) {
     backup.orders = orders.map(|(before, after)| &before & &after);
     backup.finished = Some(Instant::now());
     backup.id = created["id"].as_str().expect("a backup has an id").to_owned();
-    let verified = world.look(host, &format!("backup verify backups/ --id {}", backup.id)).await;
+    let verified = world
+        .look(
+            host,
+            &format!("backup verify backups/ --passphrase-file passphrase --id {}", backup.id),
+        )
+        .await;
     require!(Effect, verified.code != 6, "the new backup is damaged: {}", verified.stderr);
     world.backup.replace(Some(backup));
 }
@@ -253,8 +259,10 @@ async fn restore(world: &World, host: Host, choice: usize, in_place: bool) {
     };
     let target = if in_place { store.clone() } else { format!("copy{}", world.unique()) };
     ledger(world, &target, |ledger| ledger.is_excused = true);
-    let line =
-        format!("backup restore backups/ --id {} --store {store} --into {target} --yes", backup.id);
+    let line = format!(
+        "backup restore backups/ --passphrase-file passphrase --id {} --store {store} --into {target} --yes",
+        backup.id
+    );
     world.notes.borrow_mut().last_restore = Some((host, line.clone()));
     let faults = world.faults();
     if world.run(host, &line).await.is_ok()

@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from subprocess import TimeoutExpired
 
-from quorate_harness import Node, form_cluster, until
+from quorate_harness import BACKUP_KEY, Node, form_cluster, until
 
 USER = pwd.getpwnam("nobody")
 SECRET = b"only root may read this"
@@ -88,7 +88,7 @@ class Site:
     def steps(self) -> dict[str, Callable[[], None]]:
         restore = ["app", "restore", "shop", "--from", self.clean, "--yes"]
         return {
-            "backup": lambda: self.attempt(self.primary, "backup", "create", f"{self.root}/backups/"),
+            "backup": lambda: self.attempt(self.primary, "backup", "create", *BACKUP_KEY, f"{self.root}/backups/"),
             "restore": lambda: self.attempt(self.primary, *restore),
             "restart": lambda: self.attempt(self.primary, "app", "restart", "shop"),
             "switchover": lambda: self.attempt(self.primary, "app", "move", "shop", self.standby.id),

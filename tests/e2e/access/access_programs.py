@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from access_site import Guarded, Request
-from quorate_harness import Node, free_port, until
+from quorate_harness import BACKUP_KEY, Node, free_port, until
 
 SECRET = "hunter2"
 DATABASE = 'database.main = { path = "main.db", copies = 1 }\n'
@@ -94,7 +94,7 @@ def a_backup_by_root_belongs_to_the_nodes_user(node: Guarded) -> None:
         directory.mkdir(0o700)
         shutil.chown(directory, "daemon", "daemon")
     with other:
-        other.start().run("backup", "create", f"{folder}/")
+        other.start().run("backup", "create", *BACKUP_KEY, f"{folder}/")
     assert {path.owner() for path in folder.rglob("*")} == {"daemon"}
 
 

@@ -22,6 +22,7 @@ class Case(unittest.TestCase):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.directory), "QUORATE_NO_AUTO_NAME": "true"}
         self.env["QUORATE_NO_APP_USERS"] = "true"
+        self.env["QUORATE_BACKUP_PASSPHRASE"] = "correct horse"
 
     def serve(self, tls: ssl.SSLContext | None = None) -> MemoryS3:
         s3 = self.enterContext(MemoryS3(tls))

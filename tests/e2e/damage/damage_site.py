@@ -15,7 +15,7 @@ from subprocess import CalledProcessError, TimeoutExpired
 from typing import Any, TypeVar
 
 from damage_kinds import files_of, unknown_files
-from quorate_harness import TIMEOUT_S, Failure, Node, form_cluster, free_address, free_port, until
+from quorate_harness import BACKUP_KEY, TIMEOUT_S, Failure, Node, form_cluster, free_address, free_port, until
 
 STORES = ["main", "orders"]
 # More than a log commits without its WAL.
@@ -125,7 +125,7 @@ class Site:
             self.do(self.owner, "mirror", "use", node.text("mirror", "token", self.owner.id), "--plaintext")
             self.do(node, "service", "register", "db", "--port", node.http.split(":")[1], "--id", node.data.name)
         self.write()
-        self.on_all(lambda node: self.do(node, "backup", "create", self.root / f"{node.data.name}.backup"))
+        self.on_all(lambda node: self.do(node, "backup", "create", *BACKUP_KEY, self.root / f"{node.data.name}.backup"))
         # Otherwise the first case could damage a file in the two seconds before it has a spare copy.
         self.on_all(lambda node: self.do(node, "scrub"))
         self.verify()

@@ -13,7 +13,7 @@ from threading import Thread
 from urllib.parse import unquote
 
 from promise_case import Case, is_alive, paused, shell, status, words
-from quorate_harness import Node, form_cluster, retry, run, until
+from quorate_harness import BACKUP_KEY, Node, form_cluster, retry, run, until
 from quorate_harness.terminal import Terminal
 from trace_nodes import ENVIRONMENT
 
@@ -85,8 +85,8 @@ class Releases(Case):
         node.run("app", "restore", "shop", "--from", seed, "--yes")
         self.assertEqual(self.await_event("start", 3)[3:], ["release", "start"])
         self.assertEqual(query(node, ".tables"), ["migrated", "seed"])
-        node.run("backup", "create", backup)
-        node.run("backup", "restore", backup, "--app", "shop", "--yes")
+        node.run("backup", "create", *BACKUP_KEY, backup)
+        node.run("backup", "restore", *BACKUP_KEY, backup, "--app", "shop", "--yes")
         self.assertEqual(self.await_event("start", 4)[5:], ["release", "start"])
         self.await_ready(node)
         node.run("app", "restore", "shop", "--before-release", "--yes")
@@ -97,9 +97,9 @@ class Releases(Case):
         (node,) = self.cluster("a", "--apps")
         self.apply(node, self.program(), DATABASE, self.release())
         self.await_ready(node)
-        node.run("backup", "create", self.directory / "backup")
+        node.run("backup", "create", *BACKUP_KEY, self.directory / "backup")
         node.stop()
-        self.node("b", "--apps").run("backup", "restore", self.directory / "backup")
+        self.node("b", "--apps").run("backup", "restore", *BACKUP_KEY, self.directory / "backup")
         self.assertEqual(self.await_event("start", 2), ["release", "start"] * 2)
 
     def test_each_attempt_of_a_release_begins_with_the_same_data(self) -> None:

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from promise_case import Case, paused, shell, status, words
-from quorate_harness import Node, form_cluster, until
+from quorate_harness import BACKUP_KEY, Node, form_cluster, until
 
 
 def counter(events: Path) -> str:
@@ -26,39 +26,40 @@ class Restores(Case):
         database = 'database.main = { path = "main.db", copies = 1 }'
         self.apply(node, self.program(), database, f'snapshots.to = "{snapshots}"', 'secrets = ["KEY"]')
         until("a snapshot is scheduled", lambda: b"scheduled" in node.attempt("app", "snapshot", "list", "shop").stdout)
-        node.run("backup", "create", backups)
+        node.run("backup", "create", *BACKUP_KEY, backups)
         node.run("app", "snapshot", "create", "shop")
-        node.run("backup", "create", backups)
+        node.run("backup", "create", *BACKUP_KEY, backups)
         node.stop()
 
         older = self.node("older", "--apps")
-        self.assertRegex(older.run("backup", "restore", backups, "--id", 1), "have newer data.*--id .* --increments")
+        self.assertRegex(
+            older.run("backup", "restore", *BACKUP_KEY, backups, "--id", 1), "have newer data.*--id .* --increments"
+        )
         self.assertEqual(status(older)["state"], "stopped")
         older.restart()
         held = until("the status has the reason", lambda: status(older).get("warnings"))
         self.assertIn("have newer data", held[0])
         self.assertNotIn("help", status(older))
         self.assertIn(b"have newer data", older.attempt("doctor").stdout)
-        self.assertIn("secret set KEY", older.run("backup", "restore", snapshots / "shop", "--app", "shop", "--yes"))
+        older.run("backup", "restore", snapshots / "shop", "--app", "shop", "--yes")
         older.run("app", "stop", "shop")
         until("it has stopped", lambda: status(older)["state"] == "stopped")
         self.assertNotIn("have newer data", str(status(older)))
 
         snapshots.rename(self.directory / "away")
         unmounted = self.node("unmounted", "--apps")
-        self.assertIn("cannot be read", unmounted.run("backup", "restore", backups))
+        self.assertIn("cannot be read", unmounted.run("backup", "restore", *BACKUP_KEY, backups))
         self.assertEqual(status(unmounted)["state"], "stopped")
 
         (self.directory / "away").rename(snapshots)
         newer = self.node("newer", "--apps")
-        self.assertIn("both would write to", newer.run("backup", "restore", backups))
-        newer.run("secret", "set", "KEY", input="value")
+        self.assertIn("both would write to", newer.run("backup", "restore", *BACKUP_KEY, backups))
         self.await_ready(newer)
 
         newer.stop()
         max((snapshots / "shop/backups").iterdir()).write_bytes(b"damaged")
         damaged = self.node("damaged", "--apps")
-        self.assertRegex(damaged.run("backup", "restore", backups), "may have newer data.*is damaged")
+        self.assertRegex(damaged.run("backup", "restore", *BACKUP_KEY, backups), "may have newer data.*is damaged")
         self.assertEqual(status(damaged)["state"], "stopped")
 
     def test_a_restore_names_the_settings_that_it_reverts_and_spares_another_cluster(self) -> None:
@@ -67,8 +68,8 @@ class Restores(Case):
         self.apply(node, self.program(), database)
         self.await_ready(node)
         backups = self.directory / "backups"
-        node.run("backup", "create", backups)
-        restore = ["backup", "restore", backups, "--app", "shop", "--yes"]
+        node.run("backup", "create", *BACKUP_KEY, backups)
+        restore = ["backup", "restore", *BACKUP_KEY, backups, "--app", "shop", "--yes"]
         (other,) = self.cluster("b", "--apps")
         self.assertIn(b"never overwrites a database", other.attempt(*restore).stderr)
         self.apply(node, self.program(), database, f'snapshots.to = "{self.directory}"')

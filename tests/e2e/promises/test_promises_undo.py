@@ -6,7 +6,7 @@ import time
 import unittest
 
 from promise_case import Case, shell, status, words
-from quorate_harness import Node, retry, until
+from quorate_harness import BACKUP_KEY, Node, retry, until
 
 SQL = 'sqlite3 -cmd ".timeout 30000" "$QUORATE_DATABASE_MAIN"'
 COVERS = "${QUORATE_FILES_1:-$QUORATE_VOLUME_COVERS}"
@@ -110,13 +110,13 @@ class Restores(Library):
         snapshots = f'snapshots.to = "{self.directory}/snapshots"'
         (old,) = self.open("a", snapshots)
         backup = self.directory / "backup"
-        old.run("backup", "create", backup)
+        old.run("backup", "create", *BACKUP_KEY, backup)
         add_book(old, "ulysses")
         old.run("app", "snapshot", "create", "shop")
         old.stop()
 
         node = self.node("b", "--apps")
-        node.run("backup", "restore", backup)
+        node.run("backup", "restore", *BACKUP_KEY, backup)
 
         def assert_refused(done: subprocess.CompletedProcess[bytes]) -> None:
             self.assertEqual(done.returncode, 4, done.stderr)
@@ -127,7 +127,7 @@ class Restores(Library):
         assert_refused(self.deploy(node, self.program("new"), *self.data, snapshots))
         self.apply(node, self.program("new"), *self.data, snapshots)
         node.run("app", "rollback", "shop")
-        self.assertIn("have newer data", node.run("backup", "restore", backup, "--app", "shop", "--yes"))
+        self.assertIn("have newer data", node.run("backup", "restore", *BACKUP_KEY, backup, "--app", "shop", "--yes"))
         self.assertEqual(status(node)["state"], "stopped")
         node.run("app", "remove", "shop")
         assert_refused(node.attempt("app", "apply", self.directory / "shop.toml"))
@@ -138,7 +138,7 @@ class Restores(Library):
         node.stop()
 
         other = self.node("c", "--apps")
-        other.run("backup", "restore", backup)
+        other.run("backup", "restore", *BACKUP_KEY, backup)
         other.run("app", "start", "shop", "--force")
         self.assertEqual(contents(other), (["emma"], ["emma"]))
 

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from quorate_harness import ROOT, TARGET, until
+from quorate_harness import BACKUP_KEY, ROOT, TARGET, until
 from quorate_harness.proxy import Proxy
 from servers_case import BINARY, ERRORS, ServersCase, prepare
 from servers_site import CLIENT, ip_of
@@ -149,7 +149,7 @@ class FromALaptop(ServersCase):
             self.quorate("app", "volume", "export", "site", *which, "--to", f"note-{index}", cwd=project.parent)
             self.assertEqual((project.parent / f"note-{index}").read_text(), "first")
         self.assertIn("nothing to deploy", self.quorate("deploy", cwd=project))
-        self.quorate("backup", "create", "site.backup", cwd=project.parent)
+        self.quorate("backup", "create", *BACKUP_KEY, "site.backup", cwd=project.parent)
         self.quorate("app", "export", "site", "out", cwd=project.parent)
         self.assertEqual((project.parent / "out/volumes/data/note").read_text(), "first")
         (project.parent / "out/volumes/data/note").write_text("second")
@@ -157,7 +157,7 @@ class FromALaptop(ServersCase):
         self.quorate("app", "volume", "import", "site", "--from", project.parent / "out", "--overwrite")
         self.quorate("app", "start", "site")
         until("the import is served", lambda: self.request("GET", "/note", None, {})[1] == b"second", tolerate=ERRORS)
-        self.quorate("backup", "restore", project.parent / "site.backup", "--app", "site", "--yes")
+        self.quorate("backup", "restore", *BACKUP_KEY, project.parent / "site.backup", "--app", "site", "--yes")
         until("the backup is served", lambda: self.request("GET", "/note", None, {})[1] == b"first", tolerate=ERRORS)
         self.check_other_commands()
         self.settle("site", 2)

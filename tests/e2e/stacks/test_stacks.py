@@ -397,10 +397,9 @@ class Stacks(unittest.TestCase):
 
         self.site = site = self.new_site("restored")
         said = site.must(1, "backup", "restore", backup, "--app", "shop", "--passphrase-file", passphrase, "--yes")
-        self.assertIn("quorate deploy", said)
-        self.deploy(shop)
-        check(3)
+        self.assertNotIn("quorate deploy", said)
         site.primary("shop")
+        check(3)
         site.must(1, "app", "stop", "shop")
         out = site.lan.home / "out"
         site.must(1, "app", "export", "shop", out)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
 
-from quorate_harness import Failure, Node, free_address, run, until
+from quorate_harness import BACKUP_KEY, Failure, Node, free_address, run, until
 from volume_case import BINARY, MB, Case
 from volume_site import FILE_SERVER, HTTP, NAME, Site, isolate, machines
 
@@ -368,10 +368,10 @@ class Clusters(unittest.TestCase):
 
     def test_a_full_backup_restores_it(self) -> None:
         old = self.founded("old")
-        old.run("backup", "create", self.home / "backup")
+        old.run("backup", "create", *BACKUP_KEY, self.home / "backup")
         old.kill()
         new = self.node("new")
-        new.run("backup", "restore", self.home / "backup", "--yes")
+        new.run("backup", "restore", *BACKUP_KEY, self.home / "backup", "--yes")
         self.assertEqual(self.shell(new, "cat log; sha1sum -c sum"), "first\nlarge: OK\n")
 
     def test_a_standby_zone_takes_over_and_quarantines_what_a_failover_undoes(self) -> None:

@@ -280,17 +280,12 @@ def secrets_reach_only_the_program_and_an_encrypted_backup(site: Site) -> None:
     assert site.ask(ben, "/notes", b"kept") == 4
     passphrase = site.directory / "passphrase"
     passphrase.write_text("a long passphrase")
-    ada.run("backup", "create", site.directory / "plain.backup")
     ada.run("backup", "create", site.directory / "sealed.backup", "--passphrase-file", passphrase)
     assert "hunter2" not in ada.run("app", "show", "notes") + ada.run("audit") + ada.run("secret", "list")
     for node in site.nodes:
         node.stop()
     assert not has_on_disk(site.directory, b"hunter2") and not has_on_disk(site.directory, b"a key\n")
 
-    bare = site.start_node("bare", 1)
-    assert "quorate secret set PASSWORD" in bare.run("backup", "restore", site.directory / "plain.backup", "--stopped")
-    assert "quorate secret set PASSWORD" in bare.run("app", "status", "notes")
-    bare.stop()
     site.nodes = [site.start_node(name, number) for number, name in enumerate(["dan", "eve"], 1)]
     dan, eve = site.nodes
     dan.run("backup", "restore", site.directory / "sealed.backup", "--passphrase-file", passphrase)

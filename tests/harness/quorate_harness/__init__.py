@@ -8,13 +8,14 @@ from .etcd import Etcd
 from .figures import record, report
 from .node import DevCluster, Node, form_cluster, form_mesh
 from .owner import OwnerConnection, owner_headers
-from .paths import ROOT, TARGET
+from .paths import BACKUP_KEY, ROOT, TARGET
 from .ports import accepts_connections, free_address, free_port
 from .process import CommandError, Process, must, require, run
 from .proxy import Proxy
 from .waiting import TIMEOUT_S, Failure, retry, until
 
 __all__ = [
+    "BACKUP_KEY",
     "ROOT",
     "TARGET",
     "TIMEOUT_S",

@@ -36,13 +36,14 @@ class Terminal:
     def type(self, keys: bytes) -> None:
         os.write(self._own, keys)
 
-    def expect(self, text: bytes) -> None:
-        """Reads up to the end of `text`."""
+    def expect(self, text: bytes) -> bytes:
+        """Reads up to the end of `text`, and returns what came before it."""
         while text not in self._unread:
             if not select.select([self._own], [], [], TIMEOUT_S)[0]:
                 raise AssertionError(f"{text!r} did not appear after {self._unread!r}")
             self._unread += os.read(self._own, 1 << 16)
-        self._unread = self._unread.split(text, 1)[1]
+        before, self._unread = self._unread.split(text, 1)
+        return before
 
     def check_shell(self) -> None:
         """Checks that the program is a shell with a terminal of its own, and ends it."""

@@ -15,7 +15,7 @@ import unittest
 from pathlib import Path
 
 from image_hosts import Engine, Host, Registry, SlowExport
-from quorate_harness import CommandError, form_cluster, until
+from quorate_harness import BACKUP_KEY, CommandError, Node, form_cluster, until
 from quorate_harness.engines import SHARED_STATE
 from quorate_harness.namespaces import sandbox
 
@@ -25,6 +25,7 @@ BINARY = Path(sys.argv[1]).absolute()
 SWEEPS_S = 12
 # More versions than a rollback can reach.
 MAX_VERSIONS = 40
+LAYER_BYTES = 20_000_000
 
 
 class Docker(unittest.TestCase):
@@ -233,6 +234,51 @@ class Podman(Docker):
         self.assertIn("exit 0", a.apply("shop"))
         self.assertTrue(slow.busy_until, "nothing was exported")
         self.assertEqual([it.engine.ids() for it in self.hosts], [{image}] * 3)
+
+    def test_a_backup_brings_a_built_image_back(self) -> None:
+        a, b, c = self.cluster()
+        # It has no engine, and so reads the image from another node.
+        office = self.enterContext(Node(BINARY, self.directory / "office")).start()
+        office.join(a)
+        a.retry("cluster", "add", "--learner", office.id)
+        office.retry("reg", "put", "joined", "yes")
+        folder = self.directory / "backups"
+        create = ["backup", "create", folder, *BACKUP_KEY]
+
+        b.engine.build("base", "0", padding_bytes=LAYER_BYTES)
+        b.engine.derive("shop", "base", "1")
+        b.apply("shop")
+        self.await_version("1")
+        first = b.json(*create)
+        self.assertEqual((first["apps"], first["images"]), (["shop"], ["shop"]))
+        self.assertGreater(first["stored_bytes"], LAYER_BYTES)
+
+        b.engine.derive("shop", "base", "2")
+        b.apply("shop")
+        self.await_version("2")
+        self.assertLess(b.json(*create)["stored_bytes"], 100_000, "an unchanged layer is not stored again")
+        file = self.directory / "all.backup"
+        office.run("backup", "create", file, *BACKUP_KEY)
+
+        a.run("app", "stop", "shop")
+        for host in self.hosts:
+            host.engine.stop()
+        self.assertEqual(office.json(*create)["images"], ["shop"], "an unchanged image is not read again")
+        lacking = office.attempt(*create, "--full")
+        self.assertEqual(lacking.returncode, 1)
+        self.assertIn(b"the image `shop` of `shop`: no node that is up has it", lacking.stderr)
+        for node in (a, b, c, office):
+            node.kill()
+
+        engines = [self.engine(f"new{index}", self.kinds[index]) for index in range(2)]
+        self.hosts = [self.enterContext(Host(BINARY, it.home.with_suffix(".data"), it)).start() for it in engines]
+        whole, alone = self.hosts
+        whole.run("backup", "restore", file, *BACKUP_KEY)
+        until("it runs", lambda: whole.running_version() == "2", interval_s=0.5, tolerate=(CommandError,))
+        alone.run("cluster", "init")
+        alone.retry("backup", "restore", folder, "--id", 3, "--app", "shop", "--yes", *BACKUP_KEY)
+        alone.run("app", "start", "shop")
+        until("it runs alone", lambda: alone.running_version() == "2", interval_s=0.5, tolerate=(CommandError,))
 
 
 class Mixed(Docker):

@@ -11,7 +11,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from quorate_harness import run
+from quorate_harness import BACKUP_KEY, run
 from servers import BINARY, Case, EtcdError, Node, b64, certificate, eventually, kill_leader, leader, text
 
 
@@ -387,8 +387,8 @@ class Commands(Case):
     def test_a_backup_with_large_values_is_restored(self):
         (node,) = self.servers.cluster()
         node.gateway().put("large", "x" * 1_400_000)
-        node.run("backup", "create", self.servers.root / "backup")
+        node.run("backup", "create", *BACKUP_KEY, self.servers.root / "backup")
         restored = self.servers.add(Node)
         restored.start()
-        restored.run("backup", "restore", self.servers.root / "backup")
+        restored.run("backup", "restore", *BACKUP_KEY, self.servers.root / "backup")
         self.assertEqual(eventually(restored.gateway().items), node.gateway().items())

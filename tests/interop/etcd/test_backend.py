@@ -8,7 +8,7 @@ import signal
 import subprocess
 import time
 
-from quorate_harness import ROOT, TIMEOUT_S, run
+from quorate_harness import BACKUP_KEY, ROOT, TIMEOUT_S, run
 from servers import Case, Etcd, Node, b64, certificate, eventually, text
 
 
@@ -49,11 +49,11 @@ class Backend(Case):
             self.fails(4, "registry is in etcd", node, *command.split())
 
         # A backup moves the keys to a cluster of Quorate's own.
-        node.run("backup", "create", self.servers.root / "backup")
-        self.fails(4, "without the setting", node, "backup", "restore", self.servers.root / "backup")
+        node.run("backup", "create", *BACKUP_KEY, self.servers.root / "backup")
+        self.fails(4, "without the setting", node, "backup", "restore", *BACKUP_KEY, self.servers.root / "backup")
         own = self.servers.add(Node, serves_etcd=False)
         own.start()
-        own.run("backup", "restore", self.servers.root / "backup")
+        own.run("backup", "restore", *BACKUP_KEY, self.servers.root / "backup")
         self.assertEqual(own.run("reg", "get", "colour"), "green")
 
     def test_a_holder_keeps_its_lock_while_members_fail(self):

@@ -7,6 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
+from quorate_harness import BACKUP_KEY
 from servers import Case, EtcdError, Node, b64, etcdctl, eventually
 
 KEYS = 6_000
@@ -50,12 +51,12 @@ class Incomplete(Case):
         node.kill()
         return node.start()
 
-    def check_restore(self, backup: Path | str) -> None:
+    def check_restore(self, backup: Path | str, *key: str) -> None:
         """The backup is restored only on request, and its registry stays marked until it is accepted."""
         node = self.servers.add(Node).start()
-        self.fails(4, "part of the registry", node, "backup", "restore", backup)
+        self.fails(4, "part of the registry", node, "backup", "restore", *key, backup)
         self.assertIsNone(node.json("cluster", "status")["cluster"])
-        restored = node.json("backup", "restore", backup, "--allow-incomplete")
+        restored = node.json("backup", "restore", *key, backup, "--allow-incomplete")
         self.assertIn("part of the registry", restored["left_out"][0])
         self.assertIn(f"quorate reg delete {MARK}", " ".join(restored["todo"]))
         self.refused(14, "the registry is incomplete", node.gateway().put, "early")
@@ -82,9 +83,9 @@ class Incomplete(Case):
     def test_a_backup_during_a_load_is_marked(self) -> None:
         node = self.stopped_load(self.servers.add(Node))
         eventually(lambda: "registry" in findings(node))
-        self.fails(1, "still loading its snapshot", node, "backup", "create", self.folder)
+        self.fails(1, "still loading its snapshot", node, "backup", "create", *BACKUP_KEY, self.folder)
         self.fails(4, "still loading its snapshot", node, "reg", "import", "--from", self.url, "--replace")
-        self.check_restore(self.folder)
+        self.check_restore(self.folder, *BACKUP_KEY)
 
     def test_a_backup_that_an_earlier_release_took_during_a_load(self) -> None:
         """Version 0.2.0 wrote this file when it had loaded 2 of 40 keys, and called it complete."""
@@ -102,11 +103,11 @@ class Incomplete(Case):
         self.fails(4, "the registry is incomplete", node, "reg", "list")
         self.fails(4, "the registry is incomplete", node, "reg", "range", "jobs/")
         self.assertIn("jobs/", node.run("reg", "list", "--local", "--keys-only"))
-        self.fails(1, "has not copied all keys", node, "backup", "create", self.folder)
-        self.check_restore(self.folder)
+        self.fails(1, "has not copied all keys", node, "backup", "create", *BACKUP_KEY, self.folder)
+        self.check_restore(self.folder, *BACKUP_KEY)
         node.run("reg", "import", "--from", self.url, "--once", "--replace")
         self.assertNotIn("registry", findings(node))
-        self.assertEqual(node.json("backup", "create", self.folder)["registry_keys"], KEYS)
+        self.assertEqual(node.json("backup", "create", *BACKUP_KEY, self.folder)["registry_keys"], KEYS)
 
     def test_an_import_that_follows_serves_clients_but_no_copy(self) -> None:
         self.etcd.gateway().put("a", "1")
@@ -117,7 +118,7 @@ class Incomplete(Case):
         self.assertIn("has not finished", findings(node)["registry"])
         with self.assertRaisesRegex(EtcdError, "has not finished"):
             list(node.gateway().stream("maintenance/snapshot", {}))
-        self.fails(1, "has not finished", node, "backup", "create", self.folder)
+        self.fails(1, "has not finished", node, "backup", "create", *BACKUP_KEY, self.folder)
         second = self.servers.add(Node).start()
         self.fails(4, "in the source", second, "reg", "import", "--from", node.url.replace("http", "etcd"), "--once")
         importer.send_signal(signal.SIGINT)

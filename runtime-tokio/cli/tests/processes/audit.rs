@@ -51,9 +51,9 @@ fn a_record_has_the_request_id_and_returns_from_a_backup() {
 
     let backup = tempfile::tempdir().unwrap();
     let location = backup.path().to_str().unwrap();
-    node.run(&["backup", "create", location]).ok();
+    node.backup(&["create", location]).ok();
     new.start();
-    new.run(&["backup", "restore", location]).ok();
+    new.backup(&["restore", location]).ok();
     assert_eq!(records(&new, &["--subject", "offline", "--node", &node.id]).len(), 1);
 }
 

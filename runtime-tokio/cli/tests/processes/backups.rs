@@ -56,11 +56,11 @@ fn a_large_registry_is_restored_to_a_snapshot_file_with_its_limits() {
     old.run(&["cluster", "init"]).ok();
     old.run_with(&["reg", "put", "large", "-"], value.as_bytes()).ok();
     old.run(&["reg", "limits", "--quota", "8GiB"]).ok();
-    old.run(&["backup", "create", text(&file)]).ok();
+    old.backup(&["create", text(&file)]).ok();
 
     let mut new = TestNode::new();
     new.start();
-    new.run(&["backup", "restore", text(&file)]).ok();
+    new.backup(&["restore", text(&file)]).ok();
     new.kill();
     new.start();
     assert_eq!(new.run(&["reg", "get", "large"]).ok().trim(), value);
@@ -75,10 +75,11 @@ async fn everything_comes_back_on_an_empty_node() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("all.backup");
     let token = json(&old, &["token", "create", "reader"])["token"].as_str().unwrap().to_owned();
-    let created = json(&old, &["backup", "create", text(&file)]);
+    let created = old.backup(&["create", text(&file), "--json"]).ok();
+    let created: Json = serde_json::from_str(&created).unwrap();
     assert_eq!((&created["complete"], &created["blobs"]), (&true.into(), &1.into()), "{created}");
     assert_eq!(old.status()["backup"]["last"]["id"], created["id"]);
-    assert!(old.run(&["backup", "restore", text(&file)]).refused(4).contains("in a cluster"));
+    assert!(old.backup(&["restore", text(&file)]).refused(4).contains("in a cluster"));
     let lost = json(&old, &["reg", "put", "after", "the backup"])["revision"].as_u64().unwrap();
 
     let mut new = TestNode::new();
@@ -87,14 +88,12 @@ async fn everything_comes_back_on_an_empty_node() {
     let mut damaged = whole.clone();
     damaged[whole.len() / 2] ^= 1;
     fs::write(&file, damaged).unwrap();
-    assert_eq!(new.run(&["backup", "verify", text(&file)]).code, 6);
-    assert!(
-        new.run(&["backup", "restore", text(&file)]).refused(6).contains("nothing was changed")
-    );
+    assert_eq!(new.backup(&["verify", text(&file)]).code, 6);
+    assert!(new.backup(&["restore", text(&file)]).refused(6).contains("nothing was changed"));
     assert_eq!(new.run(&["export"]).ok(), "");
     fs::write(&file, whole).unwrap();
-    assert!(new.run(&["backup", "create", text(&file)]).refused(4).contains("another mesh"));
-    new.run(&["backup", "restore", text(&file)]).ok();
+    assert!(new.backup(&["create", text(&file)]).refused(4).contains("another mesh"));
+    new.backup(&["restore", text(&file)]).ok();
 
     assert_eq!(new.run(&["export"]).ok(), old.run(&["export"]).ok());
     assert!(new.run(&["--store", "orders", "get", "scan"]).ok() == large);
@@ -119,7 +118,7 @@ async fn one_store_is_reset_or_copied_alone() {
     let location = text(directory.path());
     let token = json(&node, &["token", "create", "leaked"])["id"].as_str().unwrap().to_owned();
     let before = node.run(&["export"]).ok();
-    node.run(&["backup", "create", location]).ok();
+    node.backup(&["create", location]).ok();
     for args in [
         &["put", "colour", "red"][..],
         &["put", "zebra", "new"],
@@ -131,20 +130,18 @@ async fn one_store_is_reset_or_copied_alone() {
     ] {
         node.run(args).ok();
     }
-    assert!(
-        node.run(&["backup", "restore", location, "--store", "main"]).refused(4).contains("--yes")
-    );
+    assert!(node.backup(&["restore", location, "--store", "main"]).refused(4).contains("--yes"));
     assert_eq!(node.run(&["get", "colour"]).ok(), "red");
-    node.run(&["backup", "restore", location, "--store", "main", "--yes"]).ok();
+    node.backup(&["restore", location, "--store", "main", "--yes"]).ok();
     assert_eq!(node.run(&["export"]).ok(), before);
     assert!(!node.run(&["token", "list"]).ok().contains(&token));
-    node.run(&["backup", "restore", location, "--store", "orders", "--into", "copy"]).ok();
+    node.backup(&["restore", location, "--store", "orders", "--into", "copy"]).ok();
     node.until("the copy is served", |_| {
         node.run(&["--store", "copy", "get", "scan"]).out == large
     })
     .await;
     assert_eq!(node.run(&["--store", "orders", "get", "17"]).ok(), "later");
-    node.run(&["backup", "restore", location, "--store", "nothing"]).refused(3);
+    node.backup(&["restore", location, "--store", "nothing"]).refused(3);
 }
 
 #[tokio::test]
@@ -154,13 +151,11 @@ async fn an_incomplete_backup_is_reported() {
     node.run_with(&["put", "film", "-"], packages(4_000).as_bytes()).ok();
     fs::remove_dir_all(node.data.join("content")).unwrap();
     node.start();
-    let created = node.run(&["backup", "create", text(directory.path())]);
+    let created = node.backup(&["create", text(directory.path())]);
     assert!(created.code == 1 && created.err.contains("`film`"), "{created:?}");
     let new = TestNode::up();
-    assert!(
-        new.run(&["backup", "restore", text(directory.path())]).refused(4).contains("incomplete")
-    );
-    new.run(&["backup", "restore", text(directory.path()), "--allow-incomplete"]).ok();
+    assert!(new.backup(&["restore", text(directory.path())]).refused(4).contains("incomplete"));
+    new.backup(&["restore", text(directory.path()), "--allow-incomplete"]).ok();
     assert_eq!(new.run(&["get", "small"]).ok(), "1");
     new.run(&["get", "film"]).refused(3);
 }
@@ -170,9 +165,14 @@ async fn the_schedule_keeps_the_latest_and_reports_failures() {
     let (mut node, directory) = (TestNode::new(), tempfile::tempdir().unwrap());
     let folder = directory.path().join("backups");
     node.run(&["put", "k", "v"]).ok();
+    let passphrase = directory.path().join("passphrase");
+    fs::write(&passphrase, "only the node is given this").unwrap();
     fs::write(
         node.data.join("quorate.toml"),
-        format!("backup = {folder:?}\nbackup_every = \"1s\"\nbackup_keep = 2\n"),
+        format!(
+            "backup = {folder:?}\nbackup_every = \"1s\"\nbackup_keep = 2\n\
+             backup_passphrase_file = {passphrase:?}\n"
+        ),
     )
     .unwrap();
     node.start_with(&["--http", "127.0.0.1:0"]);
@@ -240,11 +240,11 @@ async fn a_backup_that_drops_the_registry_is_incomplete() {
     let (node, directory) = (TestNode::up(), tempfile::tempdir().unwrap());
     let folder = format!("{}/", text(directory.path()));
     node.run(&["cluster", "init"]).ok();
-    node.run(&["backup", "create", &folder]).ok();
+    node.backup(&["create", &folder]).ok();
     node.run(&["cluster", "dissolve"]).ok();
-    let done = node.run(&["backup", "create", &folder, "--keep", "1"]);
+    let done = node.backup(&["create", &folder, "--keep", "1"]);
     assert!(done.code == 1 && done.err.contains("the registry"), "{done:?}");
-    assert_eq!(node.run(&["backup", "list", &folder, "--json"]).ok().lines().count(), 2);
+    assert_eq!(node.backup(&["list", &folder, "--json"]).ok().lines().count(), 2);
 }
 
 #[tokio::test]
@@ -252,11 +252,11 @@ async fn a_counter_is_reset_however_far_it_has_moved() {
     let (node, directory) = (TestNode::up(), tempfile::tempdir().unwrap());
     let file = directory.path().join("backup");
     node.run(&["counter", "add", "c", "-5000000000000000000"]).ok();
-    node.run(&["backup", "create", text(&file)]).ok();
+    node.backup(&["create", text(&file)]).ok();
     for _ in 0..2 {
         node.run(&["counter", "add", "c", "5000000000000000000"]).ok();
     }
-    node.run(&["backup", "restore", text(&file), "--store", "main", "--yes"]).ok();
+    node.backup(&["restore", text(&file), "--store", "main", "--yes"]).ok();
     assert_eq!(node.run(&["get", "c"]).ok().trim(), "-5000000000000000000");
 }
 
@@ -279,13 +279,13 @@ async fn a_restored_application_does_not_take_another_ones_database() {
     node.run(&["cluster", "init"]).ok();
     apply("old");
     let has_database = |_: &Json| {
-        let created = node.run(&["backup", "create", text(&file), "--json"]);
+        let created = node.backup(&["create", text(&file), "--json"]);
         created.code == 0 && created.out.contains("old/main")
     };
     node.until("the backup has the database", has_database).await;
     node.run(&["app", "remove", "old"]).ok();
     apply("new");
-    let refused = node.run(&["backup", "restore", text(&file), "--app", "old", "--yes"]).refused(4);
+    let refused = node.backup(&["restore", text(&file), "--app", "old", "--yes"]).refused(4);
     assert!(refused.contains("`new`"), "{refused}");
 }
 
@@ -303,13 +303,13 @@ async fn an_application_does_not_start_after_an_interrupted_restore() {
     node.run(&["cluster", "init"]).ok();
     node.run_with(&["app", "apply", "-"], definition.as_bytes()).ok();
     node.until_shop("it runs", |shop| shop["state"] == "ready").await;
-    node.run(&["backup", "create", text(&file)]).ok();
-    let args = ["backup", "restore", text(&file), "--app", "shop", "--yes"];
+    node.backup(&["create", text(&file)]).ok();
+    let args = ["restore", text(&file), "--app", "shop", "--yes"];
     let has_begun = || {
         let mut all = std::fs::read_dir(&files).unwrap().flatten();
         all.any(|file| file.file_name().to_string_lossy().starts_with("a.aside-"))
     };
-    let mut restore = crate::process::quorate(&node.data, &args).spawn().unwrap();
+    let mut restore = node.backup_command(&args).spawn().unwrap();
     while !has_begun() && restore.try_wait().unwrap().is_none() {
         std::thread::yield_now();
     }
@@ -331,7 +331,7 @@ async fn an_application_does_not_start_after_an_interrupted_restore() {
         );
     }
     // The interrupted restore holds the application's lock until its lease expires.
-    node.until("the restore succeeds", |_| node.run(&args).code == 0).await;
+    node.until("the restore succeeds", |_| node.backup(&args).code == 0).await;
     node.until_shop("it runs again", |shop| shop["state"] == "ready" && !is_marked(shop)).await;
 }
 

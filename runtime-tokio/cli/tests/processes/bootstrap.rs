@@ -328,10 +328,10 @@ async fn doctor_advises_passing_on_the_names_of_a_restored_backup() {
     old.run(&["invite", &lost.id]).ok();
     old.run(&["name", &old.id, "first"]).ok();
     old.run(&["name", &lost.id, "db"]).ok();
-    old.run(&["backup", "create", file.to_str().unwrap()]).ok();
+    old.backup(&["create", file.to_str().unwrap()]).ok();
     let mut nodes = [(); 3].map(|()| TestNode::new());
     nodes[0].start();
-    nodes[0].run(&["backup", "restore", file.to_str().unwrap()]).ok();
+    nodes[0].backup(&["restore", file.to_str().unwrap()]).ok();
     assert_eq!(nodes[0].terminate(), 0);
     nodes.iter_mut().enumerate().for_each(|(host, node)| hosts.start(node, host));
     joined(&nodes[1]).await;

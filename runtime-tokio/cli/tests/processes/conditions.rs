@@ -164,9 +164,9 @@ fn found(node: &TestNode) {
     lost.run(&["cluster", "init"]).ok();
     let backup = lost.data.with_file_name("lost.backup");
     let backup = backup.to_str().unwrap();
-    lost.run(&["backup", "create", backup]).ok();
+    lost.backup(&["create", backup]).ok();
     lost.kill();
-    node.run(&["backup", "restore", backup]).ok();
+    node.backup(&["restore", backup]).ok();
 }
 
 #[allow(clippy::disallowed_methods, reason = "it polls a real process")]

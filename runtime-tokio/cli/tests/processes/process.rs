@@ -316,6 +316,17 @@ impl TestNode {
         }
     }
 
+    /// Runs `quorate backup` with a passphrase.
+    pub(crate) fn backup(&self, args: &[&str]) -> Done {
+        Done::of(&self.backup_command(args).output().unwrap())
+    }
+
+    pub(crate) fn backup_command(&self, args: &[&str]) -> Command {
+        let mut command = quorate(&self.data, &[&["backup"], args].concat());
+        command.env("QUORATE_BACKUP_PASSPHRASE", "correct horse");
+        command
+    }
+
     fn await_member(&self, id: &str) -> Done {
         let until = Instant::now() + PATIENCE;
         loop {

@@ -149,7 +149,7 @@ async fn a_backup_of_a_damaged_last_replica_is_incomplete() {
     let home = deploy(&nodes, 1).await;
     damage_needle(&nodes[0]);
     let backup = home.path().join("damaged.backup");
-    let done = nodes[0].run(&["backup", "create", backup.to_str().unwrap()]);
+    let done = nodes[0].backup(&["create", backup.to_str().unwrap()]);
     assert!(done.code == 1 && done.out.contains("MISSING"), "{done:?}");
 }
 

@@ -52,8 +52,9 @@ fn the_owners_token_lasts_until_it_is_replaced_and_the_listeners_until_a_restart
     assert_eq!(status(&node, &bearer(&new)), 200);
     assert_eq!(status(&node, &owner_header(&node.http())), 200);
     assert_eq!(fs::read_to_string(&file).unwrap().trim(), new.trim());
-    let backup = request(&node.http(), "GET", "/v1/backup", &[], "");
-    assert!(backup.status == 200 && !backup.body.contains("qro_"));
+    let download = |headers: &[&str]| request(&node.http(), "GET", "/v1/backup", headers, "");
+    assert!(download(&[]).body.contains("Quorate-Passphrase"));
+    assert_eq!(download(&["Quorate-Passphrase: correct horse"]).status, 200);
     assert!(!node.log().contains("qro_"));
 
     node.kill();

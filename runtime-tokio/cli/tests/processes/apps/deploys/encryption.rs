@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use serde_json::json;
-
 use crate::apps::Shop;
 use crate::cluster::three;
 use crate::process::{TestNode, external_registry};
@@ -92,7 +90,7 @@ async fn a_member_has_only_the_ciphertext_until_it_runs_applications() {
 }
 
 #[tokio::test]
-async fn an_unencrypted_backup_by_a_member_without_secrets_restores_the_program() {
+async fn a_backup_by_a_member_without_secrets_restores_the_program() {
     if external_registry().is_some() {
         return;
     }
@@ -104,13 +102,13 @@ async fn an_unencrypted_backup_by_a_member_without_secrets_restores_the_program(
     let backup = shop.home.path().join("all.backup");
     let backup = backup.to_str().unwrap();
     cai.synced().await;
-    assert_eq!(cai.json(&["backup", "create", backup])["missing"], json!([]));
+    cai.backup(&["create", backup]).ok();
     assert!(!has_password(&cai));
     drop((ada, ben, cai));
 
     let mut new = TestNode::new();
     new.start();
-    new.run(&["backup", "restore", backup]).ok();
+    new.backup(&["restore", backup]).ok();
     until_run_on(&new, &shop).await;
 
     // The store outlives the registry, which had the key.
@@ -119,6 +117,6 @@ async fn an_unencrypted_backup_by_a_member_without_secrets_restores_the_program(
     new.run(&["cluster", "init"]).ok();
     new.kill();
     new.start();
-    new.run(&["backup", "restore", backup, "--app", "shop"]).ok();
+    new.backup(&["restore", backup, "--app", "shop"]).ok();
     until_run_on(&new, &shop).await;
 }
