@@ -30,6 +30,7 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), ValidationError
             "an `artifact` is not copied to other zones: install the program on the nodes".into(),
         ));
     }
+    check_snapshots(view, definition)?;
     check_partitions(view, definition)?;
     check_partition_data(view, definition)?;
     if view.app(&definition.name).and_then(|app| app.zone.as_ref()?.third_site()).is_some() {
@@ -57,6 +58,23 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), ValidationError
         )));
     }
     Ok(())
+}
+
+/// A bucket is someone else's machine, so no data may begin to go there unencrypted. Snapshots that
+/// already do continue, since they may be the only backup.
+fn check_snapshots(view: &View, definition: &Definition) -> Result<(), ValidationError> {
+    let plain_bucket = |of: &Definition| {
+        let snapshots = of.snapshots.as_ref().filter(|it| it.passphrase_file.is_none())?;
+        snapshots.to.starts_with("s3://").then(|| snapshots.to.clone())
+    };
+    let current = view.app(&definition.name).and_then(|app| plain_bucket(&app.definition));
+    match plain_bucket(definition) {
+        Some(bucket) if current.as_ref() != Some(&bucket) => Err(ValidationError(format!(
+            "the snapshots in {bucket} would not be encrypted: remove `snapshots` and run `quorate \
+             backup enable`, which covers every application, or set `snapshots.passphrase_file`"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// A key has at most one owner only if all instances partition the key space in the same way.
