@@ -37,6 +37,8 @@ const INGRESSES: &str = ".quorate/secret/ingress/";
 const NOTIFIERS: &str = ".quorate/secret/notifier/";
 /// The prefix of the names of the secrets that have a webhook.
 pub const WEBHOOKS: &str = "notify:";
+/// The name of the secret with the backup setting. Its key opens every other secret in the backups.
+pub const BACKUPS: &str = "backup:setting";
 
 /// Which secrets a node needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,7 +224,7 @@ pub async fn share(
     for (name, (sealed, bytes)) in &known.secrets {
         let shared = if name.starts_with(WEBHOOKS) {
             sealed.shared(identity, &with_notifiers, removed)
-        } else if name.contains(':') || certificates.contains(name) {
+        } else if name != BACKUPS && name.contains(':') || certificates.contains(name) {
             sealed.shared(identity, &with_ingresses, removed)
         } else {
             sealed.shared(identity, &recipients, &excluded)

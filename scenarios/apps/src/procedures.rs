@@ -1,5 +1,6 @@
 //! Restores, releases, jobs and the other procedures, interleaved and cut at any step.
 
+mod backups_following;
 mod backups_parts;
 mod backups_retention;
 mod backups_shipping;
@@ -24,7 +25,7 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 14] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 15] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
     procedure_commands "versions are deployed and applied during earlier deploys, and to a stopped application" [];
@@ -36,6 +37,7 @@ pub(crate) static SCENARIOS: [Named; 14] = scenarios! { "procedures", Functions;
     procedure_shipping "a primary ships snapshots and increments, while uploads fail or arrive late, it restarts, and the location is emptied" ["shipped", "upload failed"];
     procedure_retention "retention runs while primaries and an operator store snapshots and increments" ["snapshot deleted"];
     procedure_backup_parts "a backup copies databases from replicas that fail in the middle" ["complete", "incomplete"];
+    procedure_backup_setting "nodes take turns at the cluster's backup, while they crash and pause, and its location fails or is emptied" ["caught up"];
     procedure_undos "failed release commands are undone, while nodes crash or lose the lock, and clients and an operator write" *undos::MARKS;
     procedure_instants "a database goes back in time with a volume or files, which have restore points of their own" [];
     procedure_notify "checks fail, recover and flap, while the node that tells the webhooks crashes or pauses, and requests fail" ["told"];
@@ -103,6 +105,17 @@ fn procedure_shipping(seed: u64) -> (Functions, Plan<Case>) {
 
 fn procedure_retention(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, backups_retention::check, 2)
+}
+
+fn procedure_backup_setting(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(
+        seed,
+        |rng, mark| {
+            backups_following::check(rng, mark)
+                .and_then(|()| backups_following::check_applications(rng))
+        },
+        1,
+    )
 }
 
 fn procedure_backup_parts(seed: u64) -> (Functions, Plan<Case>) {

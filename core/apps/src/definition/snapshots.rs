@@ -97,7 +97,9 @@ impl Snapshots {
         let is_orphan = |id: &String| !damaged.contains(id) && all.iter().all(|it| it.id != *id);
         let mut increments: Vec<String> = shipped.into_iter().filter(is_orphan).collect();
         let is_comparable = |it: &&Stored| {
-            it.mesh == latest.mesh && it.is_complete == latest.is_complete && !it.has_stores
+            it.mesh == latest.mesh
+                && it.is_complete == latest.is_complete
+                && it.has_stores == latest.has_stores
         };
         let own: Vec<&Stored> = all.iter().filter(is_comparable).collect();
         let times: Vec<_> = own.iter().map(|it| (it.created_ms, it.is_scheduled)).collect();
@@ -151,7 +153,7 @@ pub struct Stored {
     pub is_scheduled: bool,
     /// Whether nothing in it is missing or corrupt.
     pub is_complete: bool,
-    /// Whether it is a backup of a whole mesh, which retention never deletes.
+    /// Whether it is a backup of a whole mesh, which no snapshot displaces.
     pub has_stores: bool,
 }
 

@@ -26,7 +26,7 @@ pub(super) fn open(text: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
 /// Returns the two parts of `s3://BUCKET/PREFIX`.
 fn parse(text: &str) -> Result<(String, String), Failure> {
     match Location::parse(text.as_ref()) {
-        Ok(Location::Bucket { bucket, prefix }) => Ok((bucket, prefix)),
+        Ok(Location::Bucket { bucket, prefix, .. }) => Ok((bucket, prefix)),
         _ => Err(Failure::usage(format!(
             "`{text}` is neither s3://BUCKET/PREFIX nor the absolute path of a backup"
         ))),

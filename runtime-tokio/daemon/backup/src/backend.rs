@@ -33,14 +33,24 @@ impl Backend {
             }
             Location::Folder(path) => Ok(Backend::Folder(Arc::new(Folder::new(path)))),
             #[cfg(feature = "s3")]
-            Location::Bucket { bucket, prefix } => {
-                Bucket::open(&bucket, &prefix).map(Backend::Bucket)
+            Location::Bucket { bucket, prefix, credentials } => {
+                Bucket::open(&bucket, &prefix, credentials.as_deref()).map(Backend::Bucket)
             }
             #[cfg(not(feature = "s3"))]
             Location::Bucket { .. } => Err(Error::Usage(
                 "this build has no S3 support: build with the feature `s3`".into(),
             )),
         }
+    }
+
+    /// Opens a location for someone who waits, so that a failed request is soon given up.
+    pub(crate) async fn open_briefly(location: &Location) -> Result<Backend, Error> {
+        #[cfg(feature = "s3")]
+        if let Location::Bucket { bucket, prefix, credentials } = location {
+            return Bucket::open_briefly(bucket, prefix, credentials.as_deref())
+                .map(Backend::Bucket);
+        }
+        Backend::open(location).await
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {

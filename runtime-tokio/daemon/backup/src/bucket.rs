@@ -14,12 +14,16 @@ mod http;
 mod profile;
 mod settings;
 
+use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::layout::Object;
-use settings::{configure, without_credentials};
+pub(crate) use settings::capture;
+use settings::{configure, configure_with, without_credentials};
 
 /// Maximum number of retries of a failed request, and the total time allowed for them.
 const RETRIES: (usize, Duration) = (8, Duration::from_secs(60));
+/// The time allowed for them while a location is tested.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(3);
 /// Maximum length of a quoted error response, in characters.
 const MAX_ERROR_CHARS: usize = 600;
 
@@ -49,8 +53,20 @@ fn without_xml(text: &str) -> String {
 }
 
 impl Bucket {
-    pub(crate) fn open(bucket: &str, prefix: &str) -> Result<Bucket, Error> {
-        Bucket::with_patience(bucket, prefix, RETRIES.1)
+    pub(crate) fn open(
+        bucket: &str,
+        prefix: &str,
+        credentials: Option<&Credentials>,
+    ) -> Result<Bucket, Error> {
+        Bucket::new(bucket, prefix, credentials, RETRIES.1)
+    }
+
+    pub(crate) fn open_briefly(
+        bucket: &str,
+        prefix: &str,
+        credentials: Option<&Credentials>,
+    ) -> Result<Bucket, Error> {
+        Bucket::new(bucket, prefix, credentials, BRIEF_PATIENCE)
     }
 
     /// Opens a prefix in a bucket. A failed or throttled request is retried for at most `patience`.
@@ -59,6 +75,15 @@ impl Bucket {
     ///
     /// Fails if the environment has no credentials or an invalid endpoint. No request is sent yet.
     pub fn with_patience(bucket: &str, prefix: &str, patience: Duration) -> Result<Bucket, Error> {
+        Bucket::new(bucket, prefix, None, patience)
+    }
+
+    fn new(
+        bucket: &str,
+        prefix: &str,
+        credentials: Option<&Credentials>,
+        patience: Duration,
+    ) -> Result<Bucket, Error> {
         let url = format!("s3://{bucket}/{prefix}");
         let usage = |why: &dyn std::fmt::Display| Error::Usage(format!("{url}: {why}"));
         let retry = RetryConfig {
@@ -67,7 +92,8 @@ impl Bucket {
             ..RetryConfig::default()
         };
         let observed = Arc::<http::Observed>::default();
-        let (builder, authorities) = configure().map_err(|why| usage(&why))?;
+        let configured = credentials.map_or_else(configure, configure_with);
+        let (builder, authorities) = configured.map_err(|why| usage(&why))?;
         // Not every S3-compatible server implements bulk deletion.
         let mut builder = builder
             .with_bucket_name(bucket)

@@ -4,7 +4,9 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use crate::credentials::Credentials;
 use crate::error::Error;
 
 /// The location of a backup repository.
@@ -21,6 +23,8 @@ pub enum Location {
         bucket: String,
         /// The prefix of all object names, without leading or trailing slashes.
         prefix: String,
+        /// Without these, the environment's are used.
+        credentials: Option<Arc<Credentials>>,
     },
 }
 
@@ -56,7 +60,7 @@ impl Location {
                 return Err(usage("does not name a bucket"));
             }
             let prefix = prefix.trim_matches('/').to_owned();
-            return Ok(Location::Bucket { bucket: bucket.to_owned(), prefix });
+            return Ok(Location::Bucket { bucket: bucket.to_owned(), prefix, credentials: None });
         }
         if text.is_empty() || text == "-" {
             return Err(usage("is not a backup location"));
@@ -76,6 +80,27 @@ impl Location {
                 Ok(Location::Folder(path))
             }
             Err(_) => Ok(Location::File(path)),
+        }
+    }
+
+    /// Makes a bucket use `credentials` in place of the environment's.
+    #[must_use]
+    pub fn with_credentials(mut self, given: Option<Credentials>) -> Location {
+        if let Location::Bucket { credentials, .. } = &mut self {
+            *credentials = given.map(Arc::new);
+        }
+        self
+    }
+
+    /// Returns the folder or prefix `name` inside this one.
+    #[must_use]
+    pub fn join(&self, name: &str) -> Location {
+        match self.clone() {
+            Location::File(path) | Location::Folder(path) => Location::Folder(path.join(name)),
+            Location::Bucket { bucket, prefix, credentials } => {
+                let prefix = format!("{prefix}/{name}").trim_matches('/').to_owned();
+                Location::Bucket { bucket, prefix, credentials }
+            }
         }
     }
 }
@@ -114,7 +139,7 @@ impl fmt::Display for Location {
             Location::Folder(path) => {
                 write!(f, "{}/", path.to_string_lossy().trim_end_matches('/'))
             }
-            Location::Bucket { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Location::Bucket { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
         }
     }
 }

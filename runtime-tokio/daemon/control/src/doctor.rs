@@ -110,6 +110,7 @@ async fn run_checks(
         checks.extend(crate::cluster::capacity::examine(handles).await);
         checks.extend(app::examine(handles).await);
         checks.extend(zone::examine(handles).await);
+        checks.extend(super::backup::coverage::examine(handles).await);
         checks.extend(super::notifications::examine(handles).await);
     }
     checks.extend(super::scrub::examine(handles, trust_disk).await);

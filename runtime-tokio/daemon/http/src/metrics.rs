@@ -4,6 +4,7 @@
 
 mod apps;
 mod condition;
+mod coverage;
 mod ingress;
 mod mirrors;
 mod mounts;
@@ -106,6 +107,7 @@ async fn of_node(out: &mut Exposition, state: &ApiState, caller: &Caller) -> Res
     scrub::export(out, state);
     // The names of applications are not public.
     let names_apps = caller.authorize(Permission::ReadAll, &[]).is_ok();
+    coverage::export(out, state, names_apps).await;
     ingress::export(out, state, names_apps);
     usage::export(out, state, names_apps);
     recorder(out, state);

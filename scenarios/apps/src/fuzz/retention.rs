@@ -70,7 +70,8 @@ impl Location<'_> {
         for deleted in self.snapshots.extract_if(.., |it| pruning.snapshots.contains(&it.stored.id))
         {
             (self.mark)(DELETED);
-            if deleted.stored.has_stores || deleted.stored.mesh != stored.mesh {
+            if deleted.stored.has_stores != stored.has_stores || deleted.stored.mesh != stored.mesh
+            {
                 return Err(format!("retention must not delete {:?}", deleted.stored));
             }
         }
@@ -85,7 +86,9 @@ impl Location<'_> {
     fn check_kept(&self, all: &[Stored], deleted: &[String]) -> Result<(), String> {
         let latest = &all[all.len() - 1];
         let is_alike = |it: &&Stored| {
-            it.mesh == latest.mesh && it.is_complete == latest.is_complete && !it.has_stores
+            it.mesh == latest.mesh
+                && it.is_complete == latest.is_complete
+                && it.has_stores == latest.has_stores
         };
         let alike: Vec<&Stored> = all.iter().rev().filter(is_alike).collect();
         let now_ms = alike.iter().take(10).map(|it| it.created_ms).min().unwrap_or(0);

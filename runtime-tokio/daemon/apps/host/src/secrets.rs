@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
+use quorate_core::procedures::backup::duty;
 use quorate_core::procedures::secrets;
 pub use quorate_core::procedures::secrets::{Known, Needs, PREFIX, VALUES, key};
 use quorate_runtime_tokio::Node;
@@ -154,7 +155,13 @@ impl Secrets {
         }
     }
 
-    async fn share_once(&self, known: &Known, needs: Needs) -> Result<(), ClusterError> {
+    async fn share_once(&self, known: &Known, mut needs: Needs) -> Result<(), ClusterError> {
+        if needs == Needs::Nothing
+            && known.get(secrets::BACKUPS).is_some()
+            && duty::falls_to_all(&Registry::new(self.cluster.clone()).heard().await?)
+        {
+            needs = Needs::All;
+        }
         let certificates = if known.has_ingresses() {
             secrets::own_certificates(&Registry::new(self.cluster.clone()).heard().await?)
         } else {

@@ -4,7 +4,22 @@ use object_store::Certificate;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
 use super::profile::{Profile, read_settings, variable};
+use crate::credentials::Credentials;
 use crate::error::Error;
+
+/// The settings that are valid on any machine. The others name files, proxies or credential services.
+const PORTABLE: [&str; 10] = [
+    "aws_access_key_id",
+    "aws_secret_access_key",
+    "aws_region",
+    "aws_endpoint",
+    "aws_endpoint_url_s3",
+    "aws_virtual_hosted_style_request",
+    "aws_unsigned_payload",
+    "aws_checksum_algorithm",
+    "aws_server_side_encryption",
+    "aws_sse_kms_key_id",
+];
 
 /// Removes the user and the password from a URL. Requests are signed instead, and errors quote it.
 pub(super) fn without_credentials(url: &str) -> String {
@@ -14,6 +29,68 @@ pub(super) fn without_credentials(url: &str) -> String {
 
 /// Returns the settings of the environment and the profile, and the only authorities to trust, if any.
 pub(super) fn configure() -> Result<(AmazonS3Builder, Vec<Certificate>), Error> {
+    let (builder, bundle) = find()?;
+    let authorities = bundle.map(|path| parse_authorities(&path, &read_bundle(&path)?));
+    Ok((builder, authorities.transpose()?.unwrap_or_default()))
+}
+
+/// The same from `credentials` alone.
+pub(super) fn configure_with(
+    credentials: &Credentials,
+) -> Result<(AmazonS3Builder, Vec<Certificate>), Error> {
+    let mut builder = AmazonS3Builder::new();
+    for (name, key) in portable() {
+        if let Some(value) = credentials.settings.get(name) {
+            builder = with_setting(builder, &name.to_ascii_uppercase(), key, value)?;
+        }
+    }
+    // Without keys, the library would ask the machine's metadata service.
+    check_keys(&builder)?;
+
+    let authorities =
+        credentials.authorities.as_ref().map(|it| parse_authorities("the bundle", it));
+    Ok((builder, authorities.transpose()?.unwrap_or_default()))
+}
+
+/// Returns the settings of the environment and the profile, for other machines to use from now on.
+pub(crate) fn capture() -> Result<Credentials, Error> {
+    let (builder, bundle) = find()?;
+    check_keys(&builder)?;
+    if builder.get_config_value(&Key::Token).is_some() {
+        let why = "these credentials have a session token, so they expire: create an access key for the \
+                   backups, and set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY without AWS_SESSION_TOKEN";
+        return Err(Error::Usage(why.into()));
+    }
+
+    let mut settings = std::collections::BTreeMap::new();
+    for (name, key) in portable() {
+        let value = match key {
+            Key::Endpoint | Key::S3Endpoint => {
+                builder.get_config_value(&key).map(|it| without_credentials(&it))
+            }
+            _ => builder.get_config_value(&key),
+        };
+        settings.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    Ok(Credentials { settings, authorities: bundle.map(|path| read_bundle(&path)).transpose()? })
+}
+
+fn portable() -> impl Iterator<Item = (&'static str, Key)> {
+    PORTABLE.into_iter().filter_map(|name| Some((name, name.parse().ok()?)))
+}
+
+fn check_keys(builder: &AmazonS3Builder) -> Result<(), Error> {
+    let keys = [Key::AccessKeyId, Key::SecretAccessKey];
+    if keys.iter().all(|key| builder.get_config_value(key).is_some()) {
+        return Ok(());
+    }
+    let why = "every server needs an access key: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+               AWS_PROFILE";
+    Err(Error::Usage(why.into()))
+}
+
+/// Returns the settings of the environment and the profile, and the path of the authorities to trust.
+fn find() -> Result<(AmazonS3Builder, Option<String>), Error> {
     let mut builder = from_env()?;
     let mut bundle = variable("AWS_CA_BUNDLE");
     // The default profile is a last resort, so that it never redirects a configured client.
@@ -45,7 +122,7 @@ pub(super) fn configure() -> Result<(AmazonS3Builder, Vec<Certificate>), Error> 
                    AWS_EC2_METADATA_DISABLED=false for an EC2 instance role";
         return Err(Error::Usage(why.into()));
     }
-    Ok((builder, bundle.map_or(Ok(Vec::new()), |path| read_authorities(&path))?))
+    Ok((builder, bundle))
 }
 
 fn has_web_identity(builder: &AmazonS3Builder) -> bool {
@@ -66,13 +143,17 @@ fn has_credentials(builder: &AmazonS3Builder) -> bool {
         || instance_role
 }
 
-fn read_authorities(path: &str) -> Result<Vec<Certificate>, Error> {
-    let unusable = |why: &dyn std::fmt::Display| {
-        Error::Usage(format!("cannot use {path} as AWS_CA_BUNDLE or `ca_bundle`: {why}"))
-    };
-    let text = read_settings(path.as_ref()).map_err(|error| unusable(&error))?;
-    match Certificate::from_pem_bundle(text.as_bytes()).map_err(|error| unusable(&error))? {
-        none if none.is_empty() => Err(unusable(&"it has no certificate in PEM format")),
+fn unusable(path: &str, why: &dyn std::fmt::Display) -> Error {
+    Error::Usage(format!("cannot use {path} as AWS_CA_BUNDLE or `ca_bundle`: {why}"))
+}
+
+fn read_bundle(path: &str) -> Result<String, Error> {
+    read_settings(path.as_ref()).map_err(|error| unusable(path, &error))
+}
+
+fn parse_authorities(path: &str, text: &str) -> Result<Vec<Certificate>, Error> {
+    match Certificate::from_pem_bundle(text.as_bytes()).map_err(|error| unusable(path, &error))? {
+        none if none.is_empty() => Err(unusable(path, &"it has no certificate in PEM format")),
         authorities => Ok(authorities),
     }
 }
@@ -133,6 +214,11 @@ fn check_part_of_url(key: Key, value: &str) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_library_knows_every_portable_setting() {
+        assert_eq!(super::portable().count(), super::PORTABLE.len());
+    }
+
     #[test]
     fn a_value_that_cannot_be_in_a_url_is_refused() {
         use super::{Key, check_part_of_url as check};

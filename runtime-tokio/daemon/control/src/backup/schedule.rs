@@ -5,14 +5,17 @@ use std::time::Duration;
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Location, Repository, Writer};
 use quorate_core::apps::data::paths::replicates;
+use quorate_core::procedures::backup::duty;
+use quorate_runtime_tokio::node::cluster::Read;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::export::export;
-use super::half_restored;
 use super::marker::Marker;
-use super::save::{Saver, defect};
-use super::support::{backups, failure, has_user_keys};
+use super::save::{self, defect};
+use super::setting::{self, Setting};
+use super::support::{backups, cluster_failure, failure, has_user_keys};
+use super::wanted::Scope;
+use super::{following, half_restored, snapshots};
 use crate::backup_state::Schedule;
 use crate::cluster::incomplete;
 use crate::date::now_ms;
@@ -95,8 +98,12 @@ pub(super) async fn awaits_data(handles: &NodeHandles) -> Result<bool, Failure> 
 pub(crate) async fn run_now(handles: &NodeHandles) -> Result<CreatedDoc, Failure> {
     let backups = backups(handles)?;
     let Some(schedule) = backups.schedule() else {
-        let message =
-            "this node has no `backup` setting: specify a file, a folder or s3://BUCKET/PREFIX";
+        let in_cluster = handles.node.quick_status().await.map_err(node_failure)?.in_cluster;
+        if in_cluster && let Some(setting) = setting::current(handles).await? {
+            return Box::pin(create_in_setting(handles, &setting)).await;
+        }
+        let message = "this node has no `backup` setting: specify a file, a folder or s3://BUCKET/PREFIX, \
+                       or run `quorate backup enable LOCATION`";
         return Err(Failure::new(Code::Usage, message));
     };
     let _busy = backups.busy().lock().await;
@@ -126,10 +133,37 @@ async fn create(handles: &NodeHandles, schedule: &Schedule) -> Result<CreatedDoc
     check_mounted(handles, schedule).await?;
     check_not_replicated(handles, &schedule.location).await?;
     let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
-    let mut saver = Saver::new(writer.map_err(failure)?);
-    let is_encrypted = schedule.passphrase.is_some();
-    saver.take_all(|replies| async move { export(handles, is_encrypted, &replies).await }).await?;
+    let saver = save::take(handles, writer.map_err(failure)?, Scope::Everything).await?;
     saver.finish(true, Some(schedule.retention)).await
+}
+
+/// Stores a snapshot of each application and a backup of the rest at the cluster's location. They are
+/// manual ones, which retention does not thin out.
+async fn create_in_setting(
+    handles: &NodeHandles,
+    setting: &Setting,
+) -> Result<CreatedDoc, Failure> {
+    let view = snapshots::view(handles).await?;
+    let withheld = duty::withheld(&handles.node.cluster(), Read::Linearizable).await;
+    let withheld = withheld.map_err(|error| cluster_failure(handles, &error))?;
+    let mut names: Vec<_> = view.apps().map(|(name, _)| name.clone()).collect();
+    names.retain(|name| duty::has_data(&view, name) && !withheld.contains(name));
+
+    let (_, mut created) = following::store_cluster(handles, setting, false).await?;
+    for name in &names {
+        match snapshots::store(handles, name, Some(setting), false).await {
+            Ok((_, CreatedDoc { backup, location, .. }, _)) => {
+                created
+                    .backup
+                    .notes
+                    .push(format!("the data of `{name}` is in {} in {location}", backup.id));
+                created.backup.missing.extend(backup.missing);
+            }
+            Err(why) => created.backup.missing.push(format!("the data of `{name}`: {why}")),
+        }
+    }
+    created.backup.complete = created.backup.missing.is_empty();
+    Ok(created)
 }
 
 /// Refuses a folder whose earlier backups are gone, because its disk is probably not mounted.
@@ -154,7 +188,10 @@ async fn check_mounted(
 }
 
 /// Refuses a location in an application's directories, where each backup would contain the earlier ones.
-async fn check_not_replicated(handles: &NodeHandles, location: &Location) -> Result<(), Failure> {
+pub(crate) async fn check_not_replicated(
+    handles: &NodeHandles,
+    location: &Location,
+) -> Result<(), Failure> {
     let (Location::File(path) | Location::Folder(path)) = location else { return Ok(()) };
     // Without a registry, the backup has no application either.
     let Ok(view) = Registry::new(handles.node.cluster()).heard().await else { return Ok(()) };

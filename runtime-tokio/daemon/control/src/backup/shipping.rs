@@ -15,17 +15,22 @@ use quorate_core::apps::definition::snapshots::Snapshots;
 use quorate_core::apps::record::{App, State};
 use quorate_core::apps::values::Name;
 use quorate_core::apps::zone::proof::Positions;
+use quorate_core::procedures::backup::coverage::Progress;
+use quorate_core::procedures::backup::plan::Plan;
 use quorate_core::procedures::backup::shipping::{
     self, Change, Primary, Shared, Snapshot, Warning,
 };
 use quorate_platform::fs::write_through;
 use quorate_runtime_tokio::task;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
+use super::reporter;
 use super::save::defect;
+use super::setting::Setting;
 use super::snapshots::{self, Destination, failure};
 use crate::date::now_ms;
 use crate::handles::{NodeHandles, blocking};
@@ -39,7 +44,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a folder that has not completed a write is reported.
 const HUNG_AFTER: Duration = Duration::from_secs(15);
 
-/// Ships the applications that are ready on this node.
+/// Ships the applications that are ready on this node to the locations in their definitions.
 pub(super) async fn run(handles: &Arc<NodeHandles>) {
     let (Some(apps), mut tasks) = (&handles.apps, BTreeMap::new()) else { return };
     let (registry, mut finishing) = (Registry::new(handles.node.cluster()), JoinSet::new());
@@ -62,14 +67,7 @@ pub(super) async fn run(handles: &Arc<NodeHandles>) {
             };
             let task = earlier.remove(&name).filter(|(known, _)| *known == definition);
             let task = task.unwrap_or_else(|| {
-                let shipper = Shipper {
-                    handles: Arc::clone(handles),
-                    name: name.clone(),
-                    settings,
-                    started: Instant::now(),
-                    shared: Mutex::default(),
-                    is_hung: AtomicBool::new(false),
-                };
+                let shipper = Shipper::new(Arc::clone(handles), name.clone(), settings);
                 (definition, AbortOnDropHandle::new(task::spawn(shipper.run())))
             });
             tasks.insert(name, task);
@@ -79,6 +77,19 @@ pub(super) async fn run(handles: &Arc<NodeHandles>) {
             finishing.spawn(task::boxed(finish(Arc::clone(handles), name)));
         }
     }
+}
+
+/// Ships an application to the cluster's location, until it is dropped.
+pub(super) async fn to_setting(
+    handles: Arc<NodeHandles>,
+    name: Name,
+    plan: &Plan,
+    setting: Setting,
+) {
+    let (progress, published) = watch::channel(Progress::default());
+    let mut shipper = Shipper::new(Arc::clone(&handles), name.clone(), snapshots::rules(&setting));
+    shipper.of_cluster = Some((setting, progress));
+    tokio::join!(Box::pin(shipper.run()), reporter::run(&handles, plan, Some(&name), published));
 }
 
 /// Takes a last snapshot once an application has stopped, since no other primary will.
@@ -103,6 +114,8 @@ struct Shipper {
     handles: Arc<NodeHandles>,
     name: Name,
     settings: Snapshots,
+    /// The cluster's setting and the receiver of the progress, unless it ships to the definition's location.
+    of_cluster: Option<(Setting, watch::Sender<Progress>)>,
     started: Instant,
     shared: Mutex<Shared<Shipper>>,
     /// Whether the folder that receives the snapshots has stopped answering.
@@ -110,6 +123,18 @@ struct Shipper {
 }
 
 impl Shipper {
+    fn new(handles: Arc<NodeHandles>, name: Name, settings: Snapshots) -> Shipper {
+        Shipper {
+            handles,
+            name,
+            settings,
+            of_cluster: None,
+            started: Instant::now(),
+            shared: Mutex::default(),
+            is_hung: AtomicBool::new(false),
+        }
+    }
+
     async fn run(self) {
         let snapshots = shipping::take_snapshots(&self);
         tokio::join!(snapshots, shipping::ship_increments(&self), self.probe(), self.report());
@@ -139,7 +164,12 @@ impl Shipper {
             let report = self.shared().take_report();
             let hung = || format!("snapshots are not stored, because {} hangs", self.settings.to);
             let mut warning = self.is_hung.load(Ordering::Relaxed).then(hung).or(report.warning);
-            if report.is_new || warning != reported || reported_at.elapsed() >= REPORT_INTERVAL {
+            if let Some((_, progress)) = &self.of_cluster {
+                progress.send_replace(Progress { current_ms: report.current_ms, error: warning });
+            } else if report.is_new
+                || warning != reported
+                || reported_at.elapsed() >= REPORT_INTERVAL
+            {
                 reported.clone_from(&warning);
                 reported_at = Instant::now();
                 for database in self.replicas() {
@@ -217,8 +247,9 @@ impl Primary for Shipper {
     }
 
     async fn store_snapshot(&self) -> Result<Snapshot<Shipper>, Failure> {
+        let setting = self.of_cluster.as_ref().map(|(setting, _)| setting);
         let (destination, created, baselines) =
-            snapshots::store(&self.handles, &self.name, true).await?;
+            snapshots::store(&self.handles, &self.name, setting, true).await?;
         Ok(Snapshot {
             created_ms: created.backup.created_ms,
             bytes: created.backup.bytes,

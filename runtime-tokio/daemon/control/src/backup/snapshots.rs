@@ -18,8 +18,10 @@ use super::databases::from_any_replica;
 use super::increments::Chains;
 use super::records::add_item;
 use super::save::Saver;
+use super::setting::{self, APPS, CLUSTER, Setting};
 use super::support::{self, cluster_failure, refused, send_bytes};
-use super::{mounted, secrets};
+use super::wanted::{Scope, Wanted};
+use super::{mounted, program, secrets};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
@@ -33,7 +35,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The state of each database, in the order in which they are copied.
 pub(super) type Checksums = Vec<(Name, Baseline)>;
 
-/// Where an application's snapshots are.
+/// Where an application's snapshots are, or the backups of the cluster's part.
 pub(crate) struct Destination {
     settings: Snapshots,
     pub(crate) location: Location,
@@ -41,11 +43,43 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    pub(crate) async fn of(view: &View, name: &Name) -> Result<Destination, Failure> {
+    /// Returns where the commands for snapshots look: at the definition's location, or else the cluster's.
+    pub(crate) async fn of(
+        handles: &NodeHandles,
+        view: &View,
+        name: &Name,
+    ) -> Result<Destination, Failure> {
+        match fallback(handles, view, name).await? {
+            Some(setting) => Destination::in_setting(&setting, Some(name)).await,
+            None => Destination::in_definition(view, name).await,
+        }
+    }
+
+    /// Returns the place of an application at the cluster's location, or else that of the cluster's part.
+    pub(super) async fn in_setting(
+        setting: &Setting,
+        app: Option<&Name>,
+    ) -> Result<Destination, Failure> {
+        let root = setting.root()?;
+        if let Location::Folder(folder) = root.clone() {
+            off_runtime(move || check_mounted(&folder)).await?;
+        }
+        let location = match app {
+            Some(name) => setting::app_place(&root, name),
+            None => setting::cluster_place(&root),
+        };
+        Ok(Destination {
+            settings: rules(setting),
+            location,
+            passphrase: Some(setting.passphrase()?),
+        })
+    }
+
+    async fn in_definition(view: &View, name: &Name) -> Result<Destination, Failure> {
         let settings = view.app(name).ok_or_else(|| missing(name))?.definition.snapshots.clone();
         let settings = settings.ok_or_else(|| refused(format!(
-            "`{name}` has no location for snapshots: add `snapshots.to = \"s3://BUCKET/PREFIX\"` or a \
-             shared directory to its definition"
+            "`{name}` has no location for snapshots: run `quorate backup enable LOCATION`, or add \
+             `snapshots.to` to its definition"
         )))?;
         let name = name.clone();
         off_runtime(move || Destination::at(settings, &name)).await
@@ -100,6 +134,38 @@ impl Destination {
         }
         Ok(())
     }
+}
+
+/// Returns the cluster's setting, if the application has no `snapshots` of its own.
+async fn fallback(
+    handles: &NodeHandles,
+    view: &View,
+    name: &Name,
+) -> Result<Option<Setting>, Failure> {
+    match view.app(name).ok_or_else(|| missing(name))?.definition.snapshots {
+        Some(_) => Ok(None),
+        None => setting::current(handles).await,
+    }
+}
+
+/// Returns the intervals and the retention that apply at the cluster's location.
+pub(super) fn rules(setting: &Setting) -> Snapshots {
+    let mut rules = Snapshots::default();
+    rules.to.clone_from(&setting.location);
+    rules.keep = setting.keep;
+    rules
+}
+
+/// Refuses the mount point of a disk that is not mounted, where backups would fill the node's own.
+fn check_mounted(folder: &Path) -> Result<(), Failure> {
+    if [APPS, CLUSTER].iter().all(|it| folder.join(it).is_dir()) {
+        return Ok(());
+    }
+    Err(Failure::storage(format!(
+        "{0} has none of the earlier backups: mount its disk. If they were deleted on purpose, start \
+         again with `quorate backup enable {0}`",
+        folder.display()
+    )))
 }
 
 pub(super) fn location(settings: &Snapshots, name: &Name) -> String {
@@ -159,21 +225,28 @@ pub(crate) async fn create(
     name: &Name,
     scheduled: bool,
 ) -> Result<CreatedDoc, Failure> {
-    let (destination, mut created, _) = store(handles, name, scheduled).await?;
+    let setting = fallback(handles, &view(handles).await?, name).await?;
+    let (destination, mut created, _) = store(handles, name, setting.as_ref(), scheduled).await?;
     destination.prune(&mut created).await;
     Ok(created)
 }
 
-/// Takes a snapshot without pruning. It has checksums if all of its databases came from this node.
+/// Takes a snapshot without pruning, at the location of `setting` or else at the definition's. It has
+/// checksums if all of its databases came from this node.
 pub(super) async fn store(
     handles: &NodeHandles,
     name: &Name,
+    setting: Option<&Setting>,
     scheduled: bool,
 ) -> Result<(Destination, CreatedDoc, Option<Checksums>), Failure> {
     let (view, mut checksums) = (&view(handles).await?, None);
-    let destination = Destination::of(view, name).await?;
+    let destination = match setting {
+        Some(setting) => Destination::in_setting(setting, Some(name)).await?,
+        None => Destination::in_definition(view, name).await?,
+    };
     let in_folder = |work: fn(&Path, &Name, &Path) -> Result<(), Failure>| {
-        let folder = Some(PathBuf::from(&destination.settings.to)).filter(|it| it.is_absolute());
+        let folder = PathBuf::from(&destination.settings.to);
+        let folder = Some(folder).filter(|it| it.is_absolute() && setting.is_none());
         let data = handles.data.clone();
         let name = name.clone();
         off_runtime(move || folder.map_or(Ok(()), |folder| work(&data, &name, &folder)))
@@ -187,8 +260,10 @@ pub(super) async fn store(
     if scheduled {
         in_folder(mounted::check).await?;
     }
+    // At the cluster's location, the cluster's part has the program.
+    let wanted = if setting.is_none() { Some(saver.wanted(Scope::Everything).await) } else { None };
     let export = |replies| async move {
-        *found = contents(handles, view, name, &replies).await?;
+        *found = contents(handles, view, name, wanted.as_ref(), &replies).await?;
         Ok(())
     };
     saver.take_all(export).await?;
@@ -202,6 +277,7 @@ async fn contents(
     handles: &NodeHandles,
     view: &View,
     name: &Name,
+    wanted: Option<&Wanted>,
     replies: &Replies<ExportReply>,
 ) -> Result<Option<Checksums>, Failure> {
     let (cluster, failed) = (handles.node.cluster(), |error| cluster_failure(handles, &error));
@@ -220,14 +296,18 @@ async fn contents(
     let (revision, item) =
         cluster.get(Key::App(name.clone()).text(), Read::Linearizable).await.map_err(failed)?;
     let (item, app) = item.zip(view.app(name)).ok_or_else(|| missing(name))?;
-    let artifact_key = secrets::save_artifact_key(handles, &app.definition, &item).await?;
+    let saved = secrets::of_app(handles, &app.definition, &item, wanted).await?;
     let mut out = Vec::new();
     add_item(&mut out, item);
-    if let Some(key) = artifact_key {
-        add_item(&mut out, key);
+    for secret in saved {
+        add_item(&mut out, secret);
     }
     send_bytes(replies, out.into()).await?;
     replies.send(PartEndDoc { contents: Contents::Registry { revision }, keys: 0 }).await?;
+    if let Some(wanted) = wanted {
+        Box::pin(program::export(handles, view, &app.definition, wanted, replies)).await?;
+    }
+
     let mut checksums = Vec::new();
     for database in app.definition.copy_order().collect::<Vec<_>>() {
         let pages = current(handles, view, (name, database), replies).await?;

@@ -45,7 +45,7 @@ pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
     move |error| Failure::new(Code::Storage, format!("{}: {error}", path.display()))
 }
 
-pub(super) fn cluster_failure(handles: &NodeHandles, error: &ClusterError) -> Failure {
+pub(crate) fn cluster_failure(handles: &NodeHandles, error: &ClusterError) -> Failure {
     refusals::failure(handles.node.id(), "the registry", None, error)
 }
 

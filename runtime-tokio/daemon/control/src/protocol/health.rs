@@ -125,6 +125,9 @@ pub struct HealthDoc {
     /// On a mirror, when and where `quorate mirror backup` last succeeded, or that it has not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror_backup: Option<String>,
+    /// How far the cluster's backups reach. Absent unless the node is in a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<super::coverage::CoverageDoc>,
     /// The names of the webhooks that are told of failing checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<String>,

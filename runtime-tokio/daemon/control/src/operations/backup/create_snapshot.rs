@@ -14,7 +14,7 @@ pub(super) const DECLARATION: Declaration =
 
 const EXAMPLES: &[&str] = &["quorate app snapshot create shop"];
 
-/// Copy an application's definition, databases and files to its `snapshots.to` now
+/// Copy an application's definition, databases and files to its `snapshots.to` now, or else to the cluster's backups
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateSnapshot {

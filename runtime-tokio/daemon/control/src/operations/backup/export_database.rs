@@ -58,7 +58,7 @@ impl Operation for ExportDatabase {
             return current(handles, &view, (app, database), replies).await.map(drop);
         };
 
-        let repository = Destination::of(&view, app).await?.open().await?;
+        let repository = Destination::of(handles, &view, app).await?.open().await?;
         let manifest = repository
             .manifest(&repository.resolve(&id).await.map_err(failure)?)
             .await

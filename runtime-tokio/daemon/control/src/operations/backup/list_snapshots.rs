@@ -40,7 +40,8 @@ impl Operation for ListSnapshots {
         replies: &Replies<SnapshotsDoc>,
     ) -> Result<(), Failure> {
         backups(context.handles)?;
-        let destination = Destination::of(&view(context.handles).await?, &self.app).await?;
+        let destination =
+            Destination::of(context.handles, &view(context.handles).await?, &self.app).await?;
         let (location, repository) = (destination.location.to_string(), destination.open().await?);
 
         let listing = repository.list().await.map_err(failure)?;

@@ -96,9 +96,11 @@ pub(super) async fn assess(
     };
     let apps = overview.apps.iter().map(app).collect();
     let mirror_backup = crate::mirror::backup::describe_last(handles).await;
+    let backups = crate::backup::coverage::status(handles).await;
     let verdict = Verdict::of(&problems);
     let webhooks = notifications::status(handles).await.into_iter().map(|it| it.name).collect();
-    let health = HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup, webhooks };
+    let health =
+        HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup, backups, webhooks };
     Ok(crate::redaction::filter(health))
 }
 
@@ -113,6 +115,7 @@ pub(super) fn of_stopped_node(handles: &NodeHandles) -> Option<HealthDoc> {
         quorum: None,
         apps: Vec::new(),
         mirror_backup: None,
+        backups: None,
         webhooks: Vec::new(),
     })
 }

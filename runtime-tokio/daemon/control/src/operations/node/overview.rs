@@ -6,6 +6,7 @@ use crate::client::output::{Output, Show};
 use crate::client::table::Table;
 use crate::client::text::{column, name_of, short};
 use crate::client::wording;
+use crate::operations::backup::coverage_lines;
 use crate::protocol::Failure;
 use crate::protocol::app::Restriction;
 use crate::protocol::health::{
@@ -95,13 +96,19 @@ pub(super) fn overview(
     backup: Option<&str>,
 ) -> io::Result<()> {
     health.show(output)?;
-    let none = "none by this node: see `quorate backup create`, and the setting `backup`";
-    let own = backup.map_or_else(|| wording::message(none), str::to_owned);
-    let lines = match &health.mirror_backup {
-        Some(last) => vec![format!("mirrored stores: {last}"), format!("own data: {own}")],
-        None => vec![own],
-    };
-    section(output, "backup", &lines, "")?;
+    let mut lines = health.backups.as_ref().map_or_default(coverage_lines);
+    lines.extend(backup.map(str::to_owned));
+    if lines.is_empty() {
+        lines.push(match health.backups {
+            Some(_) => "none: run `quorate backup enable LOCATION`".to_owned(),
+            None => wording::message("none by this node: see `quorate backup create`"),
+        });
+    }
+    if let Some(last) = &health.mirror_backup {
+        lines[0].insert_str(0, "own data: ");
+        lines.insert(0, format!("mirrored stores: {last}"));
+    }
+    section(output, "backup", &lines, "quorate backup status")?;
     let webhooks = (!health.webhooks.is_empty()).then(|| health.webhooks.join(", "));
     section(output, "notify", &Vec::from_iter(webhooks), "")?;
     writeln!(output)
