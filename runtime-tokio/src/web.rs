@@ -1,5 +1,7 @@
-//! Requests to other people's servers: the downloads of rollouts, and webhooks.
+//! Requests to other people's servers: the downloads of rollouts, webhooks, and the APIs of DNS providers.
 
+#[doc(hidden)]
+pub mod api;
 pub(crate) mod http;
 pub mod roots;
 #[doc(hidden)]

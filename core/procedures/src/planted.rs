@@ -36,4 +36,8 @@ quorate_machine::bugs! {
     paused_sender_continues in procedures: "a node that was paused sends a notification after its successor has sent later ones"
     refused_message_counts_as_sent in procedures: "a notification that its webhook has refused is not sent again"
     flapping_is_not_damped in procedures: "a check that keeps failing and passing sends two notifications each time"
+    private_address_is_published in procedures: "a server's private address is published for a public name"
+    returning_server_is_not_held_back in procedures: "a server that keeps failing is put back into DNS each time"
+    late_publication_is_ignored in procedures: "the outdated addresses that a paused node has published stay until the next repetition"
+    late_batch_deletes_the_last_record in procedures: "a paused node's request to Cloudflare deletes the only record that its successor has left"
 }

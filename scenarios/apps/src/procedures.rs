@@ -6,6 +6,8 @@ mod backups_retention;
 mod backups_shipping;
 mod certificates;
 mod commands;
+mod dns;
+mod dns_providers;
 mod instants;
 mod jobs;
 mod new_node;
@@ -25,7 +27,7 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 15] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
     procedure_commands "versions are deployed and applied during earlier deploys, and to a stopped application" [];
@@ -41,6 +43,7 @@ pub(crate) static SCENARIOS: [Named; 15] = scenarios! { "procedures", Functions;
     procedure_undos "failed release commands are undone, while nodes crash or lose the lock, and clients and an operator write" *undos::MARKS;
     procedure_instants "a database goes back in time with a volume or files, which have restore points of their own" [];
     procedure_notify "checks fail, recover and flap, while the node that tells the webhooks crashes or pauses, and requests fail" ["told"];
+    procedure_dns "servers die, return and flap, while the node that publishes their addresses crashes or pauses, and requests fail" ["published"];
 };
 
 fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
@@ -65,6 +68,10 @@ fn procedure_notify(seed: u64) -> (Functions, Plan<Case>) {
         |rng, mark| notifications::check(rng, mark).and_then(|()| secrets::check_webhooks(rng)),
         1,
     )
+}
+
+fn procedure_dns(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, dns::check, 1)
 }
 
 fn procedure_commands(seed: u64) -> (Functions, Plan<Case>) {

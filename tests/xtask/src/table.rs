@@ -51,6 +51,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),
     suite("etcd",           Nightly, Timing, e2e::etcd,              "BINARY [TEST...]"),
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),
+    suite("dns",            Nightly, Timing, e2e::dns,               "BINARY [CHECK...]"),
     suite("notify",         Nightly, Timing, e2e::notify,            "BINARY [CHECK...]"),
     suite("etcd-all",       Nightly, Timing, e2e::etcd_all,          "BINARY"),
     suite("mobile",         Nightly, Timing, clients::mobile,        "BINARY [TEST...]"),

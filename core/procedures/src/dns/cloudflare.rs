@@ -99,7 +99,8 @@ pub async fn publish(api: &impl Api, plan: &Plan) -> Result<Vec<String>, Provide
         let Ok(records) = listed.map_err(|error| failure = Some(error)) else { continue };
         for name in names {
             let Some(batch) = changes(name, &records, plan, &mut notes) else { continue };
-            let sent = call::<IgnoredAny>(api, &format!("{path}/batch"), Some(batch), ERROR_AT).await;
+            let sent =
+                call::<IgnoredAny>(api, &format!("{path}/batch"), Some(batch), ERROR_AT).await;
             failure = sent.err().or(failure);
         }
     }
@@ -144,7 +145,8 @@ fn deciding<'a>(name: &str, records: &'a [Record]) -> Vec<&'a Record> {
 
 /// Returns the batch that makes one name follow the plan, unless it does already, or is not the cluster's.
 fn changes(name: &str, records: &[Record], plan: &Plan, notes: &mut Vec<String>) -> Option<Json> {
-    let is_delegation = |it: &&Record| it.kind == "NS" && ancestors(name).any(|name| name == it.name);
+    let is_delegation =
+        |it: &&Record| it.kind == "NS" && ancestors(name).any(|name| name == it.name);
     let deciding = deciding(name, records);
     let (mut ours, others): (Vec<&Record>, Vec<&Record>) =
         deciding.iter().partition(|it| it.is_ours(plan));
@@ -155,7 +157,9 @@ fn changes(name: &str, records: &[Record], plan: &Plan, notes: &mut Vec<String>)
         ));
         return None;
     }
-    if let Some(Record { content, .. }) = records.iter().find(is_delegation).filter(|_| ours.is_empty()) {
+    if let Some(Record { content, .. }) =
+        records.iter().find(is_delegation).filter(|_| ours.is_empty())
+    {
         notes.push(format!("{name} is left alone: it is delegated to {content}"));
         return None;
     }
@@ -171,7 +175,8 @@ fn changes(name: &str, records: &[Record], plan: &Plan, notes: &mut Vec<String>)
     ours.retain(|it| it.name.eq_ignore_ascii_case(name));
     let (kept, deleted): (Vec<&Record>, Vec<&Record>) =
         ours.iter().partition(|it| it.address().is_some_and(|it| plan.addresses.contains(&it)));
-    let missing = plan.addresses.iter().filter(|it| kept.iter().all(|kept| kept.address() != Some(**it)));
+    let missing =
+        plan.addresses.iter().filter(|it| kept.iter().all(|kept| kept.address() != Some(**it)));
     let posts = Vec::from_iter(missing.map(|address| {
         let kind = if address.is_ipv4() { "A" } else { "AAAA" };
         json!({ "name": name, "type": kind, "content": address, "ttl": ttl, "proxied": proxied })
@@ -182,9 +187,7 @@ fn changes(name: &str, records: &[Record], plan: &Plan, notes: &mut Vec<String>)
 
     // A batch is one transaction. With these patches it fails if a record that it relies on has been deleted
     // meanwhile, so a late one cannot delete a name's last record.
-    let patch = |it: &&Record| {
-        json!({ "id": it.id, "name": it.name, "type": it.kind, "ttl": it.wanted_ttl() })
-    };
+    let patch = |it: &&Record| json!({ "id": it.id, "name": it.name, "type": it.kind, "ttl": it.wanted_ttl() });
     let patches = Vec::from_iter(kept.iter().map(patch));
     bug!(late_batch_deletes_the_last_record => let patches = Vec::new());
     let deletes = Vec::from_iter(deleted.iter().map(|it| json!({ "id": it.id })));

@@ -154,7 +154,8 @@ async fn act(api: &impl Api, id: u64, verb: &str, body: Json) -> Result<(), Prov
             break;
         }
         api.sleep(POLL_MS).await;
-        action = call::<Acted>(api, &format!("/actions/{}", action.id), None, ERROR_AT).await?.action;
+        action =
+            call::<Acted>(api, &format!("/actions/{}", action.id), None, ERROR_AT).await?.action;
     }
 
     if action.status == "success" {

@@ -118,7 +118,11 @@ async fn resolve_all(
         let before = earlier.iter().filter(|it| it.name == *name).map(|it| it.address);
         let addresses = resolved.unwrap_or_else(|| before.collect());
         let dead = gone.iter().filter(|(address, _)| addresses.contains(address));
-        found.extend(dead.map(|(&address, &node)| Misdirected { name: name.clone(), address, node }));
+        found.extend(dead.map(|(&address, &node)| Misdirected {
+            name: name.clone(),
+            address,
+            node,
+        }));
     }
     found.truncate(MAX_MISDIRECTED);
     found

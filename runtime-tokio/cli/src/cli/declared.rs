@@ -14,6 +14,7 @@ use super::request::client;
 const GROUPS: &[(&str, &str)] = &[
     ("cluster", "Create a consensus cluster and manage its members"),
     ("counter", "Update a counter (a CRDT: concurrent additions all count)"),
+    ("dns", "Send visitors only to the servers that work"),
     ("event", "Publish and subscribe to events (pub/sub)"),
     ("gc", "Free space on a mirror (garbage collection)"),
     ("join-token", "Manage reusable tokens with which new nodes join unattended"),

@@ -1,7 +1,7 @@
 //! Optional endpoints: the ingress, DNS, the Consul-compatible API, etcd's protocol, a Prometheus `file_sd` file,
 //! and LAN discovery of members. Each is off unless a setting enables it.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -105,6 +105,10 @@ impl Discovery {
             ("ingress", http),
             ("ingress_https", https),
         ]
+    }
+
+    pub(super) fn ingress_address(&self) -> Option<IpAddr> {
+        self.ingress.addresses.iter().flatten().map(SocketAddr::ip).next()
     }
 
     pub(super) async fn close(self) {

@@ -28,7 +28,7 @@ const COMMON_GROUPS: &[Group] = &[
 /// The commands that `quorate help all` adds.
 const OTHER_GROUPS: &[Group] = &[
     ("Running nodes yourself", &["dev", "up", "init", "config", "scrub", "peers", "id"]),
-    ("More for applications", &["secret", "notify", "zone", "service", "event", "rollout"]),
+    ("More for applications", &["secret", "notify", "dns", "zone", "service", "event", "rollout"]),
     (
         "Mesh membership and access",
         &["invite", "join", "join-token", "remove", "name", "key", "token"],

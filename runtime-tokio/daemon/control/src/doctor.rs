@@ -112,6 +112,7 @@ async fn run_checks(
         checks.extend(zone::examine(handles).await);
         checks.extend(super::backup::coverage::examine(handles).await);
         checks.extend(super::notifications::examine(handles).await);
+        checks.extend(super::dns::status::examine(handles).await);
     }
     checks.extend(super::scrub::examine(handles, trust_disk).await);
     checks.extend(super::backup::examine(handles).await);

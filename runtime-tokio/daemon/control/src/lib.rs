@@ -27,6 +27,7 @@ pub mod date;
 pub mod declaration;
 #[doc(hidden)]
 pub mod dev;
+pub mod dns;
 mod doctor;
 pub mod event;
 pub mod execute;

@@ -8,6 +8,7 @@ pub mod app;
 pub mod backup;
 pub mod cluster;
 pub mod deploy;
+pub mod dns;
 pub mod event;
 pub mod join_token;
 pub mod keys;
@@ -53,6 +54,7 @@ pub fn all() -> impl Iterator<Item = &'static Declaration> {
         scheduling::ALL,
         secret::ALL,
         notify::ALL,
+        dns::ALL,
         service::ALL,
         event::ALL,
         zone::ALL,

@@ -5,6 +5,7 @@
 mod apps;
 mod condition;
 mod coverage;
+mod dns;
 mod ingress;
 mod mirrors;
 mod mounts;
@@ -104,6 +105,7 @@ async fn of_node(out: &mut Exposition, state: &ApiState, caller: &Caller) -> Res
     services(out, state);
     backups(out, state);
     webhooks::export(out, state).await;
+    dns::export(out, state).await;
     scrub::export(out, state);
     // The names of applications are not public.
     let names_apps = caller.authorize(Permission::ReadAll, &[]).is_ok();

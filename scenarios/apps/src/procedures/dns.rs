@@ -52,7 +52,11 @@ struct Server<'a> {
 
 impl Server<'_> {
     /// Makes one request, which may be lost on its way there or back.
-    async fn request<T>(&self, is_change: bool, apply: impl FnOnce(&mut Provider) -> T) -> Result<T, String> {
+    async fn request<T>(
+        &self,
+        is_change: bool,
+        apply: impl FnOnce(&mut Provider) -> T,
+    ) -> Result<T, String> {
         let Server { world, facts, index } = *self;
         if is_change && facts.has_trap.take() {
             facts.trapped.set(Some(index));
@@ -113,7 +117,11 @@ impl Site for Server<'_> {
             return Err(ClusterError::TimedOut);
         }
         let provider = Some((Rules::default(), self.facts.provider.borrow().kind));
-        Ok(self.facts.is_connected.get().then_some(Duty { connected_ms: 1, provider, is_fit: true }))
+        Ok(self.facts.is_connected.get().then_some(Duty {
+            connected_ms: 1,
+            provider,
+            is_fit: true,
+        }))
     }
 
     async fn publish(&self, kind: &Kind, plan: &Plan) -> Result<Vec<String>, String> {
@@ -160,7 +168,8 @@ impl<'a> Run<'a> {
         let tasks = &mut self.nodes[index];
         tasks.spawn(index, site.repeat(async move || drop(announce(&registry(), &site).await)));
         tasks.spawn(index, site.repeat(async move || runner.round(&registry(), &site).await));
-        tasks.spawn(index, site.repeat(async move || drop(lookout.round(&registry(), &site).await)));
+        tasks
+            .spawn(index, site.repeat(async move || drop(lookout.round(&registry(), &site).await)));
     }
 
     fn step(&mut self) {

@@ -44,9 +44,7 @@ fn foreign_records() -> Vec<Json> {
         ("old.example.com", "A", "198.51.100.7"),
         ("admin.example.com", "A", "10.0.0.4"),
     ];
-    let record = |(name, kind, content): (&str, &str, &str)| {
-        json!({ "id": format!("{name} {kind}"), "name": name, "type": kind, "content": content, "ttl": 300 })
-    };
+    let record = |(name, kind, content): (&str, &str, &str)| json!({ "id": format!("{name} {kind}"), "name": name, "type": kind, "content": content, "ttl": 300 });
     all.map(record).into()
 }
 
@@ -71,16 +69,17 @@ impl Provider {
     pub(super) fn leads(&self, name: &str) -> BTreeSet<IpAddr> {
         let records = self.records.iter().filter(|it| it["name"] == name && it["type"] == "A");
         match self.kind {
-            Kind::Cloudflare => records.filter_map(|it| it["content"].as_str()?.parse().ok()).collect(),
+            Kind::Cloudflare => {
+                records.filter_map(|it| it["content"].as_str()?.parse().ok()).collect()
+            }
             Kind::Hetzner => self.holder.map(address).into_iter().collect(),
             Kind::Command => self.told.clone(),
         }
     }
 
     pub(super) fn has_only_its_own_changed(&self) -> bool {
-        let is_managed = |it: &&Json| {
-            it["type"] == "A" && (it["name"] == SHOP || it["name"] == OTHER_NAMES[0])
-        };
+        let is_managed =
+            |it: &&Json| it["type"] == "A" && (it["name"] == SHOP || it["name"] == OTHER_NAMES[0]);
         self.records.iter().filter(|it| !is_managed(it)).eq(&foreign_records())
     }
 
@@ -122,7 +121,9 @@ impl Provider {
         let (deletes, patches, posts) = (part("deletes"), part("patches"), part("posts"));
         let exists = |change: &Json| self.records.iter().any(|it| it["id"] == change["id"]);
         let repeats = |new: &Json| {
-            self.records.iter().any(|it| ["name", "type", "content"].iter().all(|at| it[at] == new[at]))
+            self.records
+                .iter()
+                .any(|it| ["name", "type", "content"].iter().all(|at| it[at] == new[at]))
         };
         if !deletes.iter().chain(&patches).all(exists) || posts.iter().any(repeats) {
             return (400, json!({ "errors": [{ "code": 81044, "message": "no such record" }] }));

@@ -260,6 +260,14 @@ pub(crate) fn notify(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 tests/e2e/notify/notify_checks.py {binary} {checks...}").run()?)
 }
 
+pub(crate) fn dns(cx: &Context) -> Result {
+    tools::require(tools::is_root(cx), "only root can create the network and the hosts file")?;
+    tools::programs(cx, &["ip"], "iproute2")?;
+    let binary = cx.binary()?;
+    let checks = &cx.input.args;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/dns/dns_checks.py {binary} {checks...}").run()?)
+}
+
 pub(crate) fn mount(cx: &Context) -> Result {
     tools::require(Path::new("/dev/fuse").exists(), "/dev/fuse is missing")?;
     tools::programs(cx, &["rsync", "vi"], "rsync vim-tiny")?;

@@ -6,6 +6,7 @@
 mod binary;
 mod checks;
 mod cluster;
+mod host_names;
 mod machine;
 mod release;
 mod removal;
@@ -13,13 +14,20 @@ mod setup;
 mod signature;
 mod upgrade;
 
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
 use clap::{Args, Subcommand};
 use quorate_control::protocol::Failure;
 use quorate_core::apps::values::Name;
 
+use super::app::parse_point_in_time;
+use super::backup::restore::Restore;
+use super::backup::{self, BackupCommand};
 use super::global::Global;
-use super::output::note;
-use super::remote::contexts::{Contexts, SERVERS_VARIABLE};
+use super::output::{Output, note};
+use super::remote::contexts::{Contexts, SERVERS_VARIABLE, Target};
+use super::remote::link;
 use super::remote::ssh::Destination;
 use binary::{Binary, Source};
 use removal::Removal;
@@ -33,6 +41,15 @@ pub(super) struct SetupArgs {
     /// The servers, as `ssh` takes them; the user must be root, or may run `sudo` without a password
     #[arg(value_name = "DESTINATION", required = true)]
     destinations: Vec<Destination>,
+    /// Then restore everything from the backups at this location, as `quorate backup restore` does
+    #[arg(long, value_name = "LOCATION")]
+    restore: Option<OsString>,
+    /// The file with their recovery key or passphrase [default: QUORATE_BACKUP_PASSPHRASE, or a prompt]
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    passphrase_file: Option<PathBuf>,
+    /// Restore the state at "2026-12-21 14:30" or "14:30:05" (UTC), or at an age such as 10m [default: the latest]
+    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time, requires = "restore")]
+    at: Option<u64>,
     #[command(flatten)]
     options: Options,
 }
@@ -44,7 +61,7 @@ pub(super) struct Options {
     /// Do not require a container engine and Compose
     #[arg(long)]
     no_containers: bool,
-    /// Install missing packages, and remove a replaced server, without asking
+    /// Install missing packages, remove a replaced server, and accept the choice of a backup, without asking
     #[arg(long)]
     yes: bool,
 }
@@ -98,13 +115,39 @@ fn chosen(global: &Global) -> Result<Option<Name>, Failure> {
     Contexts::load()?.chosen(global.context.as_ref())
 }
 
-pub(super) async fn setup(global: &Global, args: SetupArgs) -> Result<(), Failure> {
+pub(super) async fn setup(
+    data: &Path,
+    global: &Global,
+    args: SetupArgs,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let name =
         chosen(global)?.unwrap_or_else(|| DEFAULT_CONTEXT.parse().expect("it is a valid name"));
     note(&format!("cluster: {name}"));
     let setup = args.options.for_context(name)?;
+    let mut restore = None;
+    if let Some(location) = args.restore {
+        let source = (location, args.passphrase_file);
+        let checked = Restore::checked(data, source, args.at, setup.yes).await;
+        let untouched = |why| format!("{why}. No server was changed");
+        restore = Some(checked.map_err(|it| Failure { message: untouched(it.message), ..it })?);
+    }
+
     let plan = setup.check(&args.destinations, None)?;
-    setup.perform(plan).await
+    setup.perform(plan).await?;
+    let name = &setup.name;
+    let is_chosen = Contexts::load()?.chosen(None)?.as_ref() == Some(name);
+    note(&match (is_chosen, &restore) {
+        (true, None) => "commands now use it. Next: `quorate deploy --host NAME` in your project".to_owned(),
+        (true, Some(_)) => "commands now use it".to_owned(),
+        (false, _) => format!("to use it, pass `--context {name}`, or run `quorate context use {name}`"),
+    });
+    let Some(restore) = restore else { return Ok(()) };
+
+    super::wording::use_servers();
+    let target = Target { name: name.to_string(), context: Contexts::load()?.get(name)?.clone() };
+    let data = link::open(target, true)?;
+    Box::pin(backup::run(&data, None, BackupCommand::Restore(restore), output)).await
 }
 
 pub(super) async fn run(global: &Global, command: ServerCommand) -> Result<(), Failure> {
@@ -116,6 +159,7 @@ pub(super) async fn run(global: &Global, command: ServerCommand) -> Result<(), F
     match command {
         ServerCommand::Remove { destination, yes } => {
             note(&Removal::plan(&name, &destination, None, yes)?.perform().await?);
+            host_names::report(&name);
             Ok(())
         }
         ServerCommand::Replace { old, new, options } => {
@@ -146,5 +190,6 @@ async fn replace(setup: &Setup, old: &Destination, new: &Destination) -> Result<
         setup.join(plan.without(old)).await?.redundancy(&setup.name)
     };
     note(&redundancy);
+    host_names::report(&setup.name);
     Ok(())
 }

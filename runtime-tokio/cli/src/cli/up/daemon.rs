@@ -211,6 +211,8 @@ impl Daemon {
         let reporting = background(quorate_control::serve_health(self.handles(data)));
         let restoring = background(quorate_control::serve_restores(self.handles(data)));
         let notifying = background(quorate_control::notifier::serve(self.handles(data)));
+        let ingress = discovery.ingress_address();
+        let publishing = background(quorate_control::dns::serve(self.handles(data), ingress));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
             background(apps.handle().trace_moves(moves))
@@ -238,7 +240,7 @@ impl Daemon {
             service::stopping();
         }
         listener.iter().for_each(Door::announce_shutdown);
-        drop((backing_up, scrubbing, reporting, restoring, notifying));
+        drop((backing_up, scrubbing, reporting, restoring, notifying, publishing));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
             stop_apps(apps, signals).await;

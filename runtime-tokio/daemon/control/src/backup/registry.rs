@@ -1,8 +1,11 @@
 //! The registry of a backup, split into users' keys and Quorate's own records.
 
-use quorate_backup::{Contents, Error, Part, Repository};
+use quorate_backup::{Contents, Error, Origin, Part, Repository};
 use quorate_core::apps::record::{APPS, NODES, View};
-use quorate_core::registry::kv::Quota;
+use quorate_core::cluster::{first_revision_after_restore, short_first_revision};
+use quorate_core::machine::{WallTime, bug};
+use quorate_core::procedures::dns;
+use quorate_core::registry::kv::{Command, Quota};
 use quorate_etcd_admin::Record;
 use quorate_etcd_admin::condition::Condition;
 use quorate_etcd_admin::incomplete::{Incomplete, KEYS, Mark};
@@ -10,6 +13,8 @@ use quorate_runtime_tokio::node::cluster::Item;
 
 use super::records::read_items;
 use super::support::{Source, malformed, refused};
+use crate::date::now_ms;
+use crate::handles::NodeHandles;
 use crate::protocol::Failure;
 
 /// The key under which a backup has the cluster's feature level, as one byte, and then its limits as
@@ -45,6 +50,21 @@ fn take_marks(items: &mut Vec<Item>) -> Result<Option<Incomplete>, Failure> {
     Ok(state)
 }
 
+/// Gives the cluster the `saved` limits.
+pub(super) async fn set_limits(handles: &NodeHandles, saved: Option<Quota>) -> Result<(), Failure> {
+    bug!(restore_forgets_the_limits => return Ok(()));
+    let Some(quota) = saved.filter(|it| *it != Quota::default()) else { return Ok(()) };
+    let command = Command::SetQuota {
+        bytes: Some(quota.bytes),
+        history_bytes: Some(quota.history_bytes),
+        history_ms: Some(quota.history_ms),
+    };
+    let set = handles.node.cluster().execute(command).await;
+    set.map(drop)
+        .map_err(|error| refused(format!("the registry's limits could not be set: {error}")))
+}
+
+#[derive(Default)]
 pub(super) struct SavedRegistry {
     /// Why the registry is incomplete. Manifests of earlier versions do not record this.
     pub(super) incomplete: Option<Incomplete>,
@@ -78,7 +98,7 @@ impl SavedRegistry {
         let secrets = items.extract_if(.., is_secret).collect();
         items.retain(|item| {
             view.take(&item.key, Some(&item.value));
-            ![APPS, NODES].iter().any(|own| item.key.starts_with(own.as_bytes()))
+            ![APPS, NODES, dns::PREFIX].iter().any(|own| item.key.starts_with(own.as_bytes()))
         });
         if let Some(name) = view.unread().next() {
             return Err(refused(format!(
@@ -87,5 +107,23 @@ impl SavedRegistry {
         }
         let incomplete = take_marks(&mut items)?;
         Ok(Some(SavedRegistry { incomplete, level, quota, revision, items, secrets, view }))
+    }
+
+    /// Returns the revision, at least `min_revision`, from which a cluster continues that is restored from this one.
+    pub(super) fn first_revision(&self, origin: &Origin, min_revision: u64) -> Result<u64, Failure> {
+        let level = self.level;
+        // An earlier version may already have restored a backup of its own, with longer revisions.
+        bug!(restored_revisions_are_long => let level = None::<u8>);
+        let first =
+            if level.is_some() { short_first_revision } else { first_revision_after_restore };
+        let revision = first(self.revision, WallTime(origin.created_ms), WallTime(now_ms()));
+        let revision = revision
+            .ok_or_else(|| refused("this machine's clock is far in the future: correct it"))?;
+        Ok(revision.max(min_revision))
+    }
+
+    /// Returns the value of one of Quorate's own keys, other than those of applications and nodes.
+    pub(super) fn value(&self, key: &str) -> Option<&[u8]> {
+        self.items.iter().find(|item| item.key == key).map(|item| &item.value[..])
     }
 }

@@ -52,7 +52,11 @@ impl Drop for Group {
     }
 }
 
-pub(super) async fn run(script: &str, token: Option<&str>, plan: &Plan) -> Result<(), CommandError> {
+pub(super) async fn run(
+    script: &str,
+    token: Option<&str>,
+    plan: &Plan,
+) -> Result<(), CommandError> {
     let (program, argument) = interpreter(script)?;
     let failed = |error| CommandError::Io(program.to_owned(), error);
     let script = script.to_owned();

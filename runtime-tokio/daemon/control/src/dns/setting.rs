@@ -42,10 +42,17 @@ pub(crate) enum Stored {
     /// It has come with a backup of another cluster.
     Restored,
     /// The setting is missing if it is not encrypted for this node, or is from a later version.
-    Connected { connected_ms: u64, setting: Option<Setting> },
+    Connected {
+        connected_ms: u64,
+        setting: Option<Setting>,
+    },
 }
 
-pub(crate) async fn load(node: &Node, cluster: &Cluster, read: Read) -> Result<Stored, ClusterError> {
+pub(crate) async fn load(
+    node: &Node,
+    cluster: &Cluster,
+    read: Read,
+) -> Result<Stored, ClusterError> {
     let (_, item) = cluster.get(secrets::key(SECRET), read).await?;
     let Some(sealed) = item.and_then(|it| Sealed::decode(&it.value)) else {
         return Ok(Stored::Absent);

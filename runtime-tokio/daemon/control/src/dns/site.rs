@@ -33,7 +33,8 @@ impl RunningNode<'_> {
             v4.or_else(|| it.as_sockaddr_in6().map(|it| IpAddr::from(it.ip())))
         });
         let covers = |ingress: IpAddr| {
-            ingress == address || ingress.is_unspecified() && (ingress.is_ipv6() || address.is_ipv4())
+            ingress == address
+                || ingress.is_unspecified() && (ingress.is_ipv6() || address.is_ipv4())
         };
         self.ingress.is_some_and(covers) && own.any(|it| it == address)
     }
@@ -67,7 +68,8 @@ impl Site for RunningNode<'_> {
         let may_run = |provider: &Provider| {
             self.handles.apps.is_some() || !matches!(provider, Provider::Command { .. })
         };
-        let provider = setting.filter(|it| may_run(&it.provider)).map(|it| (it.rules(), it.provider));
+        let provider =
+            setting.filter(|it| may_run(&it.provider)).map(|it| (it.rules(), it.provider));
         Ok(Some(Duty { connected_ms, provider, is_fit }))
     }
 
@@ -75,7 +77,9 @@ impl Site for RunningNode<'_> {
         let result = provider.publish(plan).await;
         match &result {
             Ok(_) => debug!(addresses = ?plan.addresses, "published the servers' addresses"),
-            Err(error) => warn!(%error, provider = provider.name(), "cannot publish the servers' addresses"),
+            Err(error) => {
+                warn!(%error, provider = provider.name(), "cannot publish the servers' addresses")
+            }
         }
         result
     }

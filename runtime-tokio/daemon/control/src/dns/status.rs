@@ -27,6 +27,8 @@ const MAX_NAMED: usize = 3;
 pub struct DnsDoc {
     /// `cloudflare`, `hetzner`, `command`, or `unknown` if this node cannot read the secret. Absent without one.
     pub provider: Option<String>,
+    /// The address that the provider moves between the servers.
+    pub floating_ip: Option<IpAddr>,
     /// Whether the provider has the current addresses.
     pub is_published: bool,
     /// Why the latest attempt to publish them has failed.
@@ -124,8 +126,9 @@ pub(crate) async fn describe(
         Stored::Connected { connected_ms, setting } => {
             let provider = setting.as_ref().map(|it| &it.provider);
             doc.provider = Some(provider.map_or("unknown", |it| it.name()).to_owned());
+            doc.floating_ip = provider.and_then(|it| it.floating_ip());
             if records.ledger.connected_ms == connected_ms {
-                doc.add_publication(&records, &names, provider.and_then(|it| it.floating_ip()));
+                doc.add_publication(&records, &names);
             }
         }
     }
@@ -158,7 +161,7 @@ fn listed(all: impl IntoIterator<Item = impl ToString>) -> String {
 }
 
 impl DnsDoc {
-    fn add_publication(&mut self, records: &Records, names: &NodeNames, floating: Option<IpAddr>) {
+    fn add_publication(&mut self, records: &Records, names: &NodeNames) {
         let Records { ledger, pulses, .. } = records;
         self.addresses = ledger.serving().into_iter().collect();
         self.is_published = ledger.published.is_some() && !self.addresses.is_empty();
@@ -170,7 +173,7 @@ impl DnsDoc {
             let is_fit = pulses.get(node).is_none_or(|it| it.is_fit);
             doc.state = state_of(server, &ledger.rules, is_fit);
             let name = names.node(node.0);
-            self.warnings.extend(match (doc.state, floating) {
+            self.warnings.extend(match (doc.state, self.floating_ip) {
                 (DnsServerState::NoAddress, _) => Some(format!(
                     "{name} gets no visitors, because it knows no public address: run `quorate dns address {name} ADDRESS`"
                 )),
@@ -184,7 +187,8 @@ impl DnsDoc {
 
         let is_decided = ledger.servers.values().all(|it| it.standing != Standing::Undecided);
         if is_decided && self.addresses.is_empty() {
-            let warning = "no server can take visitors, so nothing is changed: see `quorate dns status`";
+            let warning =
+                "no server can take visitors, so nothing is changed: see `quorate dns status`";
             self.warnings.push(warning.to_owned());
         }
     }
@@ -203,7 +207,9 @@ impl DnsDoc {
                 Presence::Unreachable => format!("{name}, which is unreachable"),
                 Presence::Removed => format!("{name}, which was removed"),
                 // It has returned since the lookup.
-                Presence::Up if self.servers.iter().any(|it| it.addresses.contains(&address)) => continue,
+                Presence::Up if self.servers.iter().any(|it| it.addresses.contains(&address)) => {
+                    continue;
+                }
                 Presence::Up => format!("the former address of {name}"),
             };
 
@@ -223,13 +229,13 @@ impl DnsDoc {
     /// Returns one line about the provider, if there is one.
     pub(crate) fn summary(&self) -> Option<String> {
         let provider = self.provider.as_ref()?;
-        Some(match &self.error {
-            Some(error) => format!("{provider} is failing: {error}"),
-            None if self.is_published => {
-                format!("{provider} sends visitors to {}", listed(&self.addresses))
-            }
-            None if self.names.is_empty() => format!("{provider} has nothing to publish yet"),
-            None => format!("{provider} is waiting for the servers' addresses"),
+        let addresses = listed(&self.addresses);
+        Some(match (&self.error, self.floating_ip) {
+            (Some(error), _) => format!("{provider} is failing: {error}"),
+            (_, None) if self.names.is_empty() => format!("{provider} has no host name to publish"),
+            _ if !self.is_published => format!("{provider} has yet to be told the addresses"),
+            (_, Some(floating)) => format!("{provider} keeps {floating} on one of {addresses}"),
+            (_, None) => format!("{provider} sends visitors to {addresses}"),
         })
     }
 }
@@ -238,8 +244,9 @@ impl DnsDoc {
 pub async fn current(handles: &NodeHandles) -> DnsDoc {
     let cluster = handles.node.cluster();
     // The check `registry` says why etcd cannot be used, and a read would wait for it.
-    let is_usable =
-        |status: Status| status.cluster.is_some() && (status.has_leader() || !cluster.is_external());
+    let is_usable = |status: Status| {
+        status.cluster.is_some() && (status.has_leader() || !cluster.is_external())
+    };
     if !handles.running || handles.first.is_some() || !cluster.status().await.is_ok_and(is_usable) {
         return DnsDoc::default();
     }

@@ -21,8 +21,10 @@ use crate::protocol::app::UpdateState;
 /// The checks that sum up what is reported in more detail, here or by a node without a quorum.
 const SUMMARIES: [&str; 3] = ["apps", "peers", "quorum"];
 /// The checks that are the same on every node, so that one reports them.
-const OF_CLUSTER: [&str; 9] =
-    ["cluster", "coverage", "forks", "level", "notify", "quota", "services", "timing", "zones"];
+const OF_CLUSTER: [&str; 10] = [
+    "cluster", "coverage", "dns", "forks", "level", "notify", "quota", "services", "timing",
+    "zones",
+];
 
 pub(super) async fn observe(handles: &NodeHandles) -> Observation {
     let me = Id(handles.node.id());

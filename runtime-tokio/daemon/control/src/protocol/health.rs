@@ -131,6 +131,9 @@ pub struct HealthDoc {
     /// The names of the webhooks that are told of failing checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<String>,
+    /// Where the DNS provider sends visitors, if one is connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<String>,
 }
 
 /// One node of the mesh.

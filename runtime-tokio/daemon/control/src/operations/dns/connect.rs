@@ -167,7 +167,9 @@ impl Command for ConnectArgs {
         let ConnectArgs { token_file, api_url, allow_private, replaces, .. } = self;
         let token = || read_token(token_file.as_deref());
         let provider = match (self.provider, self.floating_ip, self.command) {
-            (Some(Service::Cloudflare), None, _) => Provider::Cloudflare { token: token()?, api_url },
+            (Some(Service::Cloudflare), None, _) => {
+                Provider::Cloudflare { token: token()?, api_url }
+            }
             (Some(Service::Hetzner), Some(floating_ip), _) => {
                 Provider::Hetzner { token: token()?, floating_ip, api_url }
             }

@@ -37,7 +37,8 @@ impl Operation for DisconnectDns {
         }
 
         let mut doc = load(&apps, Lookups::Recorded).await?;
-        doc.notes.push("the records stay as they are, and are yours to keep from now on".to_owned());
+        doc.notes
+            .push("the records stay as they are, and are yours to keep from now on".to_owned());
         replies.send(doc).await
     }
 }

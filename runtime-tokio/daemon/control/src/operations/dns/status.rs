@@ -34,7 +34,8 @@ impl Operation for DnsStatus {
 }
 
 pub(super) async fn load(apps: &Apps<'_>, lookups: Lookups) -> Result<DnsDoc, Failure> {
-    let doc = Box::pin(describe(apps.handles, apps.registry.cluster(), Read::Linearizable, lookups));
+    let doc =
+        Box::pin(describe(apps.handles, apps.registry.cluster(), Read::Linearizable, lookups));
     doc.await.map_err(|error| apps.failed("the DNS provider", &error))
 }
 

@@ -99,8 +99,9 @@ pub(super) async fn assess(
     let backups = crate::backup::coverage::status(handles).await;
     let verdict = Verdict::of(&problems);
     let webhooks = notifications::status(handles).await.into_iter().map(|it| it.name).collect();
+    let dns = crate::dns::status::current(handles).await.summary();
     let health =
-        HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup, backups, webhooks };
+        HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup, backups, webhooks, dns };
     Ok(crate::redaction::filter(health))
 }
 
@@ -117,6 +118,7 @@ pub(super) fn of_stopped_node(handles: &NodeHandles) -> Option<HealthDoc> {
         mirror_backup: None,
         backups: None,
         webhooks: Vec::new(),
+        dns: None,
     })
 }
 

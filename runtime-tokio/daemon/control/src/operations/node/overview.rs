@@ -109,6 +109,7 @@ pub(super) fn overview(
         lines.insert(0, format!("mirrored stores: {last}"));
     }
     section(output, "backup", &lines, "quorate backup status")?;
+    section(output, "dns", &Vec::from_iter(health.dns.clone()), "")?;
     let webhooks = (!health.webhooks.is_empty()).then(|| health.webhooks.join(", "));
     section(output, "notify", &Vec::from_iter(webhooks), "")?;
     writeln!(output)
