@@ -5,6 +5,7 @@ mod backups_parts;
 mod backups_retention;
 mod backups_shipping;
 mod certificates;
+mod comebacks;
 mod commands;
 mod dns;
 mod dns_providers;
@@ -27,8 +28,9 @@ use quorate_sim::{Plan, scenarios};
 
 use crate::fuzz::{Case, Functions, repeated};
 
-pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "procedures", Functions;
+pub(crate) static SCENARIOS: [Named; 17] = scenarios! { "procedures", Functions;
     procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
+    procedure_comebacks "a backup is restored into a running cluster again and again, while nodes crash and pause, and its applications write" *comebacks::MARKS;
     procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
     procedure_commands "versions are deployed and applied during earlier deploys, and to a stopped application" [];
     procedure_versions "old artifacts are pruned, and a stack's services crash after a deploy or a failover" [];
@@ -48,6 +50,14 @@ pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "procedures", Functions;
 
 fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, restores::check, 4)
+}
+
+fn procedure_comebacks(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(
+        seed,
+        |rng, mark| comebacks::check(rng, mark).and_then(|()| comebacks::check_choice(rng)),
+        2,
+    )
 }
 
 fn procedure_releases(seed: u64) -> (Functions, Plan<Case>) {

@@ -261,7 +261,7 @@ pub(super) async fn run(
         Command::Config { command: ConfigCommand::Show(up) } => {
             settings::Settings::of(data, &up)?.show(out)
         }
-        Command::Setup(it) => Box::pin(servers::setup(global, it)).await,
+        Command::Setup(it) => Box::pin(servers::setup(data, global, it, out)).await,
         Command::Server(it) => Box::pin(servers::run(global, it)).await,
         Command::Context(it) => contexts::run(it, out),
         Command::Console(it) => console::run(data, it, out).await,

@@ -3,7 +3,7 @@
 pub(super) mod key;
 mod print;
 mod progress;
-mod restore;
+pub(super) mod restore;
 pub(super) mod snapshot;
 
 use std::ffi::OsString;
@@ -65,7 +65,7 @@ pub(super) enum BackupCommand {
         #[arg(long)]
         id: Option<String>,
     },
-    /// Restore everything on a new, empty node; or one store (--store) or application (--app) on any node
+    /// Restore everything into an empty cluster or node; or one store (--store) or application (--app) into any
     #[command(after_help = LOCATIONS)]
     Restore(restore::Restore),
     /// Delete one backup from a folder or bucket

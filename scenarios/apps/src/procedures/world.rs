@@ -10,7 +10,9 @@ use quorate_core::client::{ClusterError, Connection};
 use quorate_core::cluster::{Error, Levels, Read, Request};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::procedures;
-use quorate_core::registry::{Act, Command, Origin, Proposal, Query, Refusal, Registry, Reply};
+use quorate_core::registry::{
+    Act, Command, Level, Origin, Proposal, Query, Refusal, Registry, Reply,
+};
 use quorate_sim::Rng;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -107,6 +109,13 @@ impl World {
         )
     }
 
+    fn raise(&self, level: u8) -> Reply {
+        let mut registry = self.registry.borrow_mut();
+        let index = registry.index() + 1;
+        registry.raise(index, Level::from_number(level).expect("the level exists"));
+        Reply::Done { revision: registry.revision() }
+    }
+
     pub(super) fn put(&self, key: String, value: &impl Serialize) {
         let value = encode(value).into();
         let put = Command::Put { key: key.into(), value, lease: None, previous: None, fence: None };
@@ -200,6 +209,7 @@ impl Connection for Link<'_> {
                 self.world.local_registry().query(&query)
             }
             Request::Query { query, .. } => self.world.registry.borrow().query(&query),
+            Request::Upgrade { level } => Ok(self.world.raise(level)),
             other => panic!("no procedure makes the request {other:?}"),
         };
         pause().await;

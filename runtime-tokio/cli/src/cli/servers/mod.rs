@@ -138,11 +138,18 @@ pub(super) async fn setup(
     let name = &setup.name;
     let is_chosen = Contexts::load()?.chosen(None)?.as_ref() == Some(name);
     note(&match (is_chosen, &restore) {
-        (true, None) => "commands now use it. Next: `quorate deploy --host NAME` in your project".to_owned(),
+        (true, None) => {
+            "commands now use it. Next: `quorate deploy --host NAME` in your project".to_owned()
+        }
         (true, Some(_)) => "commands now use it".to_owned(),
-        (false, _) => format!("to use it, pass `--context {name}`, or run `quorate context use {name}`"),
+        (false, _) => {
+            format!("to use it, pass `--context {name}`, or run `quorate context use {name}`")
+        }
     });
-    let Some(restore) = restore else { return Ok(()) };
+    let Some(restore) = restore else {
+        note("to back up its data: `quorate backup enable s3://BUCKET/PREFIX`");
+        return Ok(());
+    };
 
     super::wording::use_servers();
     let target = Target { name: name.to_string(), context: Contexts::load()?.get(name)?.clone() };

@@ -228,14 +228,6 @@ impl Setup {
             ));
         }
         note(&cluster.redundancy(name));
-        note(&match Contexts::load()?.chosen(None)?.as_ref() == Some(name) {
-            true => {
-                "commands now use it. Next: `quorate deploy --host NAME` in your project".to_owned()
-            }
-            false => {
-                format!("to use it, pass `--context {name}`, or run `quorate context use {name}`")
-            }
-        });
         Ok(())
     }
 

@@ -1,9 +1,9 @@
 //! Restores application databases: as files for a new cluster, or through `app restore` for a running one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_app_host::apply_ownership;
@@ -20,11 +20,13 @@ use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
 use quorate_core::procedures::start::hold;
 use quorate_platform::fs::{self, Entry};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Item, Read};
+use tempfile::TempDir;
 
+use super::increments::{RolledForward, create_directory};
 use super::registry::SavedRegistry;
 use super::secrets::recover_artifact;
-use super::snapshots;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
+use super::{images, program, snapshots};
 use crate::app::secrets::missing_secret;
 use crate::app::{self, Apps};
 use crate::backup_state::TEMPORARY;
@@ -101,21 +103,21 @@ impl SavedDatabase<'_> {
             changed.try_for_each(|directory| fs::open(directory)?.sync_all())
         };
         blocking(publish).await.map_err(at(path))?;
-        Ok(self.set_owners(path, created))
+        Ok(set_owners(self.owners, path, created))
     }
+}
 
-    /// Restores the original owner and mode of the database file and of its `directories` nearest
-    /// parent directories. Returns a warning on failure.
-    fn set_owners(&self, path: &Path, directories: usize) -> Option<String> {
-        let mut warning = None;
-        for (path, owner) in path.ancestors().zip(self.owners).take(directories + 1) {
-            let FileOwner { user, group, mode } = owner.clone();
-            if let Err(error) = apply_ownership(path, &record::FileOwner { user, group, mode }) {
-                warning = Some(format!("set the owner of {} manually: {error}", path.display()));
-            }
+/// Restores the original owner and mode of a database file and of its `directories` nearest
+/// parent directories. Returns a warning on failure.
+fn set_owners(owners: &[FileOwner], path: &Path, directories: usize) -> Option<String> {
+    let mut warning = None;
+    for (path, owner) in path.ancestors().zip(owners).take(directories + 1) {
+        let FileOwner { user, group, mode } = owner.clone();
+        if let Err(error) = apply_ownership(path, &record::FileOwner { user, group, mode }) {
+            warning = Some(format!("set the owner of {} manually: {error}", path.display()));
         }
-        warning
     }
+    warning
 }
 
 /// Fails if the database file, its WAL or its journal already exists. SQLite would apply a leftover
@@ -141,23 +143,32 @@ pub(super) async fn exists(handles: &NodeHandles, name: &Name) -> Result<bool, F
     Ok(found.map_err(|error| cluster_failure(handles, &error))?.0.is_some())
 }
 
-/// Restores one application's definition and databases into the running cluster. Returns what is left to do.
+/// The backup that has an application's databases.
+#[derive(Clone, Copy)]
+pub(super) struct Data<'a> {
+    pub(super) source: &'a Source<'a>,
+    /// The same databases after their increments.
+    pub(super) rolled: Option<&'a RolledForward>,
+}
+
+/// Restores one application into the running cluster, with the databases of `shipped` if that is given.
+/// Returns what is left to do.
 pub(super) async fn restore(
     handles: &NodeHandles,
     source: &Source<'_>,
+    shipped: Option<Data<'_>>,
     name: &Name,
     options: &RestoreOptions,
 ) -> Result<Vec<String>, Failure> {
-    let not_found =
-        |what: String| Failure::new(Code::NotFound, format!("the backup has no {what}"));
     let saved = SavedRegistry::read(source).await?;
     // A snapshot's registry has only the application.
-    let is_snapshot = saved.as_ref().is_none_or(|it| it.level.is_none());
+    let is_snapshot = shipped.is_some() || saved.as_ref().is_none_or(|it| it.level.is_none());
     let saved = saved.and_then(|it| Some((it.view.app(name)?.clone(), it.secrets)));
-    let (mut saved, secrets) = saved.ok_or_else(|| not_found(format!("application `{name}`")))?;
-    let all =
-        databases(source, &saved).ok_or_else(|| not_found(format!("database of `{name}`")))?;
-    let (registry, mut todo) = (Registry::new(handles.node.cluster()), Vec::new());
+    let (mut saved, secrets) = saved.ok_or_else(|| lacking(&format!("application `{name}`")))?;
+    let data = shipped.unwrap_or(Data { source, rolled: None });
+    databases(data.source, &saved).ok_or_else(|| lacking(&format!("database of `{name}`")))?;
+
+    let registry = Registry::new(handles.node.cluster());
     let failed = |error| cluster_failure(handles, &error);
     let (before, ..) = registry.app(name).await.map_err(failed)?;
     let admitted = admit_app(&saved, before.as_ref(), options.overwrite, options.stopped);
@@ -167,46 +178,21 @@ pub(super) async fn restore(
         }
         _ => refused(format!("`{name}` was defined in the meantime: run the restore again")),
     })?;
-    let view = registry.view().await.map_err(failed)?;
-    check_paths(&view, &saved)?;
-    // Unlike `app apply`, a restore does not wait for unreachable members: they may be why it is needed.
-    saved.definition.check_supported(&view, &[]).map_err(|why| refused(why.to_string()))?;
+    let mut todo = adapt(handles, &mut saved, before.as_ref()).await?;
     let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
-    todo.extend(check_artifact(handles, &saved, &secrets, is_serving).await?);
-    todo.extend(missing_secrets(handles, &saved, is_serving).await?);
-    todo.extend(unpin(handles, &mut saved, before.as_ref()).await?);
-    todo.extend(match &before {
-        Some(before) => reverted_keys(before, &saved),
-        None => shared_snapshots_advice(&saved),
-    });
-    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&handles.data);
-    let directory = directory.map_err(at(&handles.data))?;
-    let mut paths = Vec::new();
-    for database in &all {
-        let path = database.path(handles, &saved)?;
-        // The file may belong to another cluster on this machine.
-        let is_absolute = saved.definition.database[&database.name].path.starts_with('/');
-        if is_absolute && before.is_none() && view.synced(name, &database.name).is_none() {
-            check_vacant(&path)?;
-        }
-        database.write(source, &directory.path().join(database.name.as_str())).await?;
-        let created = path.ancestors().take_while(|above| !above.exists()).count();
-        paths.push((path, created));
-    }
-    let files = SavedFiles { handles, app: name, directory: directory.path() };
+    todo.extend(boxed(|| provide_program(handles, source, &saved, &secrets, is_serving)).await?);
+
+    let files = SavedFiles::unpack(handles, data, &saved).await?;
+    todo.extend(boxed(|| images::load(handles, source, Some(name))).await?);
     let outdated = check_outdated(&registry, &saved, &source.manifest.origin, before.is_some());
     let hold = if is_snapshot { None } else { outdated.await.map_err(failed)? };
     let zones = matches!(afterwards, Afterwards::AwaitZones).then(|| zones_advice(name));
     let hold = hold.into_iter().chain(zones).reduce(|all, it| all + ". " + &it);
     let replaced =
         saved_app::replace(&registry, &files, &saved, before.as_ref(), hold.as_deref()).await;
-    // A second attempt would find the directories in place, and leave their owners alone.
-    for (database, (path, created)) in all.iter().zip(&paths) {
-        if let Some(directories) = created.checked_sub(1).filter(|_| path.exists()) {
-            todo.extend(database.set_owners(path, directories));
-        }
-    }
     replaced.map_err(|error| procedure_failure(handles.node.id(), name, error, &ShortIds))?;
+    todo.extend(files.warnings.take());
+
     match (hold, afterwards) {
         (Some(reason), _) => todo.push(reason),
         (None, Afterwards::Start) => {
@@ -215,6 +201,64 @@ pub(super) async fn restore(
         }
         (None, _) => todo.push(format!("`{name}` is stopped: `quorate app start {name}`")),
     }
+    Ok(todo)
+}
+
+pub(super) fn lacking(what: &str) -> Failure {
+    Failure::new(Code::NotFound, format!("the backup has no {what}"))
+}
+
+/// Checks that the cluster can have `saved` in place of `before`, and changes its placement if necessary.
+/// Returns what is left to do.
+pub(super) async fn adapt(
+    handles: &NodeHandles,
+    saved: &mut App,
+    before: Option<&App>,
+) -> Result<Vec<String>, Failure> {
+    let view = Registry::new(handles.node.cluster()).view().await;
+    let view = view.map_err(|error| cluster_failure(handles, &error))?;
+    check_paths(&view, saved)?;
+    // Unlike `app apply`, a restore does not wait for unreachable members: they may be why it is needed.
+    saved.definition.check_supported(&view, &[]).map_err(|why| refused(why.to_string()))?;
+    if view.app(&saved.definition.name).is_none() {
+        check_foreign_files(handles, &view, saved)?;
+    }
+
+    let mut todo = Vec::from_iter(unpin(handles, saved, before).await?);
+    todo.extend(match before {
+        Some(before) => reverted_keys(before, saved),
+        None => shared_snapshots_advice(saved),
+    });
+    Ok(todo)
+}
+
+/// Fails if a file is at an absolute path of a new application. It may belong to another cluster on this machine.
+fn check_foreign_files(handles: &NodeHandles, view: &View, app: &App) -> Result<(), Failure> {
+    let Some(apps) = &handles.apps else { return Ok(()) };
+    for (name, settings) in &app.definition.database {
+        let is_new = view.synced(&app.definition.name, name).is_none();
+        if is_new
+            && settings.path.starts_with('/')
+            && let Some(database) = apps.database(&app.definition, name)
+        {
+            check_vacant(database.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives the cluster the secrets and the artifact of `saved` that it lacks. Returns advice for those that the
+/// backup lacks too, or fails if that would take down an application that `is_serving`.
+pub(super) async fn provide_program(
+    handles: &NodeHandles,
+    source: &Source<'_>,
+    saved: &App,
+    secrets: &[Item],
+    is_serving: bool,
+) -> Result<Vec<String>, Failure> {
+    let mut todo = boxed(|| program::restore(handles, source, &saved.definition, secrets)).await?;
+    todo.extend(check_artifact(handles, saved, secrets, is_serving).await?);
+    todo.extend(missing_secrets(handles, saved, is_serving).await?);
     Ok(todo)
 }
 
@@ -383,20 +427,92 @@ async fn are_members(handles: &NodeHandles, nodes: &[String]) -> Result<bool, Fa
     Ok(nodes.iter().all(|node| members.iter().any(|member| member.node.to_string() == *node)))
 }
 
+/// Advice that steps collect while they share a reference.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Advice(Arc<Mutex<Vec<String>>>);
+
+impl Advice {
+    pub(super) fn extend(&self, more: impl IntoIterator<Item = String>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(more);
+    }
+
+    pub(super) fn take(&self) -> Vec<String> {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Where a database belongs on this node.
+struct Place {
+    path: PathBuf,
+    /// The number of its directories that the restore creates.
+    directories: usize,
+    owners: Vec<FileOwner>,
+}
+
 /// The backup's databases, each in a file of its name.
-struct SavedFiles<'a> {
+pub(super) struct SavedFiles<'a> {
     handles: &'a NodeHandles,
-    app: &'a Name,
-    directory: &'a Path,
+    app: Name,
+    /// Absent if there is no data to restore.
+    directory: Option<TempDir>,
+    places: BTreeMap<Name, Place>,
+    /// The owners that could not be set.
+    pub(super) warnings: Advice,
+}
+
+impl<'a> SavedFiles<'a> {
+    /// Creates an empty set, whose restore changes no data.
+    pub(super) fn none(handles: &'a NodeHandles, app: &App) -> SavedFiles<'a> {
+        SavedFiles {
+            handles,
+            app: app.definition.name.clone(),
+            directory: None,
+            places: BTreeMap::new(),
+            warnings: Advice::default(),
+        }
+    }
+
+    pub(super) async fn unpack(
+        handles: &'a NodeHandles,
+        Data { source, rolled }: Data<'_>,
+        app: &App,
+    ) -> Result<SavedFiles<'a>, Failure> {
+        let mut files = SavedFiles::none(handles, app);
+        let directory = create_directory(&handles.data)?;
+        let all = databases(source, app);
+        for database in all.ok_or_else(|| lacking(&format!("database of `{}`", files.app)))? {
+            let path = database.path(handles, app)?;
+            let file = directory.path().join(database.name.as_str());
+            match rolled.and_then(|it| it.path(&database.part.contents)) {
+                Some(rolled) => fs::rename(&rolled, &file).map_err(at(&file))?,
+                None => drop(database.write(source, &file).await?),
+            }
+
+            let created = path.ancestors().take_while(|above| !above.exists()).count();
+            if let Some(directories) = created.checked_sub(1) {
+                let owners = database.owners.to_vec();
+                files.places.insert(database.name, Place { path, directories, owners });
+            }
+        }
+        files.directory = Some(directory);
+        Ok(files)
+    }
 }
 
 impl SavedDatabases for SavedFiles<'_> {
     type Error = Failure;
 
     async fn restore(&self, database: &Name, is_confirmed: bool) -> Result<(), Failure> {
-        let from = self.directory.join(database.as_str()).to_string_lossy().into_owned();
+        let Some(directory) = &self.directory else { return Ok(()) };
+        let from = directory.path().join(database.as_str()).to_string_lossy().into_owned();
         let (apps, source) = (apps(self.handles), app::restore::source(None, Some(from))?);
-        boxed(|| apps.restore_here(self.app, Some(database), source, is_confirmed)).await.map(drop)
+        let restored =
+            boxed(|| apps.restore_here(&self.app, Some(database), source, is_confirmed)).await;
+
+        // A second attempt would find the directories in place, and leave their owners alone.
+        let place = self.places.get(database).filter(|it| is_confirmed && it.path.exists());
+        self.warnings.extend(place.and_then(|it| set_owners(&it.owners, &it.path, it.directories)));
+        restored.map(drop)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 
 use futures_util::TryStreamExt;
@@ -112,32 +112,53 @@ pub struct RolledForward {
 impl RolledForward {
     /// Opens the file that replaces a part.
     pub(super) fn open(&self, contents: &Contents) -> Option<io::Result<File>> {
+        self.path(contents).map(quorate_platform::fs::open)
+    }
+
+    /// Returns the path of that file.
+    pub(super) fn path(&self, contents: &Contents) -> Option<PathBuf> {
         let Contents::Database { name, .. } = contents else { return None };
-        Some(quorate_platform::fs::open(
-            self.directory.path().join(self.parts.get(name)?.to_string()),
-        ))
+        Some(self.directory.path().join(self.parts.get(name)?.to_string()))
     }
 }
 
 /// Applies a snapshot's first `count` increments in the data directory `data`, or those before the
-/// first damaged one. `progress` is called with the bytes applied, and `hold` with the empty directory.
+/// first damaged one. `progress` is called with the bytes read, and `hold` with the empty directory.
 pub async fn roll_forward(
     (repository, manifest): (&Repository, &Manifest),
     count: u64,
     (data, hold): (&Path, impl AsyncFnOnce(&Path) -> Result<(), Failure>),
-    mut progress: impl FnMut(u64),
+    progress: impl FnMut(u64),
 ) -> Result<RolledForward, Failure> {
+    let directory = create_directory(data)?;
+    hold(directory.path()).await?;
+    roll_forward_in((repository, manifest), (count, u64::MAX), (data, directory), progress).await
+}
+
+/// Creates a temporary directory in the data directory `data`.
+pub(super) fn create_directory(data: &Path) -> Result<TempDir, Failure> {
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(data);
     let directory = directory.map_err(at(data))?;
     give_directory_to_node(data, directory.path()).map_err(at(data))?;
-    hold(directory.path()).await?;
-    let (mut parts, mut files) = (BTreeMap::new(), BTreeMap::new());
+    Ok(directory)
+}
+
+/// Like [`roll_forward`], in the empty `directory`, and without the increments after `limit_ms`.
+pub(super) async fn roll_forward_in(
+    (repository, manifest): (&Repository, &Manifest),
+    (count, limit_ms): (u64, u64),
+    (data, directory): (&Path, TempDir),
+    mut progress: impl FnMut(u64),
+) -> Result<RolledForward, Failure> {
+    let (mut parts, mut files, mut bytes) = (BTreeMap::new(), BTreeMap::new(), 0);
     for (index, part) in manifest.parts.iter().enumerate() {
         let Contents::Database { name, .. } = &part.contents else { continue };
         let (path, mut reader) = (directory.path().join(index.to_string()), repository.read(part));
         let mut file = File::create_new(&path).map_err(at(data))?;
         give_to_node(data, &file).map_err(at(data))?;
         while let Some(chunk) = reader.next().await.map_err(failure)? {
+            bytes += chunk.len() as u64;
+            progress(bytes);
             file =
                 blocking(move || file.write_all(&chunk).map(|()| file)).await.map_err(at(data))?;
         }
@@ -148,11 +169,11 @@ pub async fn roll_forward(
     }
     let until_ms = manifest.origin.created_ms;
     let mut done = RolledForward { directory, parts, until_ms, defect: None };
-    let (mut increments, mut bytes) = (pin!(repository.increments(&manifest.id, count)), 0);
+    let mut increments = pin!(repository.increments(&manifest.id, count));
     for number in 1.. {
         let increment = match increments.try_next().await {
-            Ok(Some(increment)) => increment,
-            Ok(None) => break,
+            Ok(Some(increment)) if increment.at_ms <= limit_ms => increment,
+            Ok(_) => break,
             Err(Error::Damaged(why)) => {
                 done.defect = Some(why);
                 break;

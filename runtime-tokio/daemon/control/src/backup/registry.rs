@@ -110,7 +110,11 @@ impl SavedRegistry {
     }
 
     /// Returns the revision, at least `min_revision`, from which a cluster continues that is restored from this one.
-    pub(super) fn first_revision(&self, origin: &Origin, min_revision: u64) -> Result<u64, Failure> {
+    pub(super) fn first_revision(
+        &self,
+        origin: &Origin,
+        min_revision: u64,
+    ) -> Result<u64, Failure> {
         let level = self.level;
         // An earlier version may already have restored a backup of its own, with longer revisions.
         bug!(restored_revisions_are_long => let level = None::<u8>);

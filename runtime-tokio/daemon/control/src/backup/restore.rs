@@ -1,6 +1,13 @@
 //! The node's side of a restore: verify the backup, check the target, and only then write.
 
+mod arrivals;
+mod contents;
 mod everything;
+pub(crate) mod layout;
+mod nodes;
+mod running;
+mod shipped;
+mod stores;
 
 use quorate_backup::{Contents, Manifest, Origin, Part, Repository};
 use quorate_core::apps::restore::consent::{Destination, Method, Refusal};
@@ -10,14 +17,14 @@ use quorate_core::machine::NodeId;
 use super::marker::Marker;
 use super::registry::{SavedRegistry, lacking};
 use super::support::{Source, backups, failure, has_user_keys, refused};
-use super::{app, audit, half_restored, store};
+use super::{app, audit, half_restored, stage, store};
 use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
 use crate::handles::{NodeHandles, Replies};
 use crate::protocol::backup::{BackupDoc, ProgressDoc, RestoreOptions, RestoreScope, RestoredDoc};
 use crate::protocol::{Code, Failure};
-use crate::stores::visit_all;
+use arrivals::Arrivals;
 
 /// Checks that the node can accept a restore. Returns a description of the data that the restore
 /// would overwrite, if any.
@@ -33,7 +40,10 @@ pub(crate) async fn check(
         },
         (RestoreScope::All, None) => {
             let in_cluster = handles.node.quick_status().await.map_err(node_failure)?.in_cluster;
-            used = store_with_keys(handles).await?;
+            if in_cluster && !handles.node.cluster().is_external() {
+                return running::check(handles, origin, None).await.map(|_| None);
+            }
+            used = store::with_keys(handles).await?;
             Destination::Node { in_cluster, has_keys: used.is_some() }
         }
         (RestoreScope::Store { into, .. }, None) => match store::find(handles, into) {
@@ -58,13 +68,7 @@ pub(crate) async fn check(
             "the restore of the backup from {when} is unfinished: repeat that restore (`quorate \
              backup list` shows its --id), or start with an empty data directory"
         ))),
-        (Err(Refusal::InCluster), _) if handles.node.cluster().is_external() => Err(refused(
-            "this node's registry is in etcd, whose revisions a restore cannot raise above the old fencing tokens. \
-             Restore on a node without the setting `registry`, or choose one part with --store or --app",
-        )),
-        (Err(Refusal::InCluster), _) => Err(refused(format!(
-            "this node is already in a cluster, and a restore creates a new one. {advice}"
-        ))),
+        (Err(Refusal::InCluster), _) => Err(running::external_registry()),
         (Err(_), _) => {
             let name = used.unwrap_or_default();
             Err(refused(format!("store `{name}` of this node is not empty. {advice}")))
@@ -74,18 +78,6 @@ pub(crate) async fn check(
 
 fn app_name(name: &str) -> Result<Name, Failure> {
     name.parse::<Name>().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))
-}
-
-/// Returns the name of a store that has users' keys, if there is one.
-async fn store_with_keys(handles: &NodeHandles) -> Result<Option<String>, Failure> {
-    let has_keys =
-        |store: crate::stores::Store| async move { has_user_keys(&store.handles.node).await };
-    for (name, has_keys) in visit_all(handles, has_keys).await? {
-        if has_keys? {
-            return Ok(Some(name));
-        }
-    }
-    Ok(None)
 }
 
 pub(crate) async fn restore(
@@ -104,15 +96,23 @@ pub(crate) async fn restore(
     let id = repository.ids().await.map_err(failure)?.pop().unwrap_or_default();
     let manifest = repository.manifest(&id).await.map_err(failure)?;
     let mut source = Source { repository, manifest, replies };
-    super::stage::check_complete(&source.manifest, options)?;
-    verify(&source).await?;
+    stage::check_complete(&source.manifest, options)?;
+    stage::verify(&source, |_| true).await?;
     let saved = read_registry(&mut source, options).await?;
     if let Some(what) = check(handles, &options.scope, &source.manifest.origin).await?
         && !options.overwrite
     {
         return Err(refused(format!("{what} Confirm to continue")));
     }
+    let mut arrived = None;
     let mut todo = match &options.scope {
+        RestoreScope::All if has_own_cluster(handles).await? => {
+            let saved = saved.unwrap_or_default();
+            let arrivals = Arrivals::new(handles, &source, saved, None, options);
+            let (todo, doc) = boxed(|| running::restore(arrivals)).await?;
+            arrived = Some(doc);
+            todo
+        }
         RestoreScope::All => {
             audit::restore(handles, &source).await?;
             everything::restore(handles, &source, saved, options).await?
@@ -122,14 +122,20 @@ pub(crate) async fn restore(
         }
         RestoreScope::App { name } => {
             let name = app_name(name)?;
-            boxed(|| app::restore(handles, &source, &name, options)).await?
+            boxed(|| app::restore(handles, &source, None, &name, options)).await?
         }
     };
     todo.extend(source.manifest.parts.iter().filter_map(|part| conflicts(part, &options.scope)));
     let notes = source.manifest.notes.iter();
     todo.extend(notes.map(|note| format!("check what was noted when the backup was made: {note}")));
     let left_out = left_out(&source.manifest, &options.scope);
-    Ok(RestoredDoc { todo, left_out })
+    Ok(RestoredDoc { todo, left_out, arrived })
+}
+
+/// Returns whether the node is in a cluster that no interrupted restore has founded.
+async fn has_own_cluster(handles: &NodeHandles) -> Result<bool, Failure> {
+    let in_cluster = handles.node.quick_status().await.map_err(node_failure)?.in_cluster;
+    Ok(in_cluster && Marker::read(&handles.data)?.is_none())
 }
 
 /// Reads the registry for a full restore. One that is not whole makes the backup incomplete, which
@@ -145,7 +151,7 @@ async fn read_registry(
     let gap = saved.as_ref().and_then(|saved| saved.incomplete).map(lacking);
     let missing = &mut source.manifest.missing;
     missing.extend(gap.filter(|gap| !missing.contains(gap)));
-    super::stage::check_complete(&source.manifest, options)?;
+    stage::check_complete(&source.manifest, options)?;
     Ok(saved)
 }
 
@@ -163,8 +169,7 @@ fn left_out(manifest: &Manifest, scope: &RestoreScope) -> Vec<String> {
              artifacts, unless the restore has created it under the same name"
         )),
         RestoreScope::App { name } => missing.push(format!(
-            "everything but the definition, databases and `files` of `{name}`, such as its secrets, \
-             artifacts and keys"
+            "everything that does not belong to `{name}`, such as the keys of the stores and the registry"
         )),
     }
     missing
@@ -185,18 +190,6 @@ fn conflicts(part: &Part, scope: &RestoreScope) -> Option<String> {
             part.keys
         )
     })
-}
-
-async fn verify(source: &Source<'_>) -> Result<(), Failure> {
-    let (mut done, total) = (0, source.manifest.bytes());
-    for part in &source.manifest.parts {
-        let mut reader = source.repository.read(part);
-        while let Some(chunk) = reader.next().await.map_err(failure)? {
-            done += chunk.len() as u64;
-            source.progress("checking the backup", done, total).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn one_store(

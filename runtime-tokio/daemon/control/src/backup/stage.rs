@@ -12,7 +12,7 @@ use super::databases::next_piece;
 use super::increments::RolledForward;
 use super::registry::has_level;
 use super::scratch::give_to_node;
-use super::support::{at, backups, failure, refused};
+use super::support::{Source, at, backups, failure, refused};
 use crate::backup_state::{Held, TEMPORARY};
 use crate::date::{now_ms, utc};
 use crate::handles::NodeHandles;
@@ -96,6 +96,24 @@ pub fn check_complete(manifest: &Manifest, options: &RestoreOptions) -> Result<(
     }
 }
 
+/// Reads the parts that are `wanted`, which verifies them.
+pub(super) async fn verify(
+    source: &Source<'_>,
+    wanted: fn(&Contents) -> bool,
+) -> Result<(), Failure> {
+    let parts: Vec<&Part> =
+        source.manifest.parts.iter().filter(|it| wanted(&it.contents)).collect();
+    let (mut done, total) = (0, parts.iter().map(|part| part.bytes).sum());
+    for part in parts {
+        let mut reader = source.repository.read(part);
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            done += chunk.len() as u64;
+            source.progress("checking the backup", done, total).await?;
+        }
+    }
+    Ok(())
+}
+
 fn is_needed(part: &Part, scope: &RestoreScope) -> bool {
     match (scope, &part.contents) {
         (RestoreScope::All, _) | (RestoreScope::App { .. }, Contents::Registry { .. }) => true,
@@ -105,7 +123,11 @@ fn is_needed(part: &Part, scope: &RestoreScope) -> bool {
             | Contents::Conflicts { store: of }
             | Contents::Blob { store: of, .. },
         )
-        | (RestoreScope::App { name }, Contents::Database { app: of, .. }) => name == of,
+        | (
+            RestoreScope::App { name },
+            Contents::Database { app: of, .. } | Contents::Artifact { app: of, .. },
+        ) => name == of,
+        (RestoreScope::App { name }, Contents::Image { apps, .. }) => apps.contains(name),
         _ => false,
     }
 }

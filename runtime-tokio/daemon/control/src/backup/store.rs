@@ -19,11 +19,12 @@ use tokio::time::timeout;
 
 use super::half_restored;
 use super::records::RowReader;
-use super::support::{Source, failure, refused};
+use super::support::{Source, failure, has_user_keys, refused};
 use crate::failures::{node_failure, write_failure};
 use crate::handles::NodeHandles;
 use crate::import::write_rows;
 use crate::protocol::{Code, Failure};
+use crate::stores::visit_all;
 use crate::token::{TOKENS, is_reserved};
 use crate::writing::write;
 
@@ -40,6 +41,18 @@ pub(super) fn part<'a>(source: &'a Source<'_>, name: &str) -> Result<&'a Part, F
         |part: &&Part| matches!(&part.contents, Contents::Store { name: of, .. } if of == name);
     let missing = || Failure::new(Code::NotFound, format!("the backup has no store `{name}`"));
     source.manifest.parts.iter().find(is_it).ok_or_else(missing)
+}
+
+/// Returns the name of a store that has users' keys, if there is one.
+pub(super) async fn with_keys(handles: &NodeHandles) -> Result<Option<String>, Failure> {
+    let has_keys =
+        |store: crate::stores::Store| async move { has_user_keys(&store.handles.node).await };
+    for (name, has_keys) in visit_all(handles, has_keys).await? {
+        if has_keys? {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns this node's store `name`, if it exists.

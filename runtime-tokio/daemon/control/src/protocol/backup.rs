@@ -5,6 +5,7 @@ use quorate_core::apps::image::unpinned;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::restore::ArrivedDoc;
 use super::{Document, Tags, one_of};
 
 /// What to restore.
@@ -160,6 +161,9 @@ pub struct RestoredDoc {
     pub todo: Vec<String>,
     #[serde(default)]
     pub left_out: Vec<String>,
+    /// Present after a full restore into a running cluster, and after any from a cluster's backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived: Option<ArrivedDoc>,
 }
 
 impl Document for RestoredDoc {

@@ -1,51 +1,35 @@
 //! Restores a whole backup on an empty node, which becomes the first member of a new mesh and
 //! cluster. [`new_node`] has the order of the steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::app::secrets::missing_secret;
 use bytes::Bytes;
 use quorate_app_host::secrets::key as secret_key;
-use quorate_backup::Contents;
 use quorate_core::apps::program::secrets::SecretName;
-use quorate_core::apps::record::{Card, Key, View, encode};
-use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
+use quorate_core::apps::record::{Key, View, encode};
+use quorate_core::apps::restore::{Hold, Plan, Target, plan};
 use quorate_core::apps::values::{Id, Name};
 use quorate_core::cluster::{InitialState, short_first_revision};
-use quorate_core::machine::{WallTime, bug};
+use quorate_core::machine::WallTime;
 use quorate_core::procedures::restore::new_node::{self, Cluster, DatabasePath, Step};
 use quorate_core::procedures::start::hold_key;
-use quorate_core::registry::kv::{Command, Quota};
 use quorate_etcd_admin::incomplete::{Incomplete, Mark};
-use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
-use quorate_runtime_tokio::node::read::Value;
+use quorate_runtime_tokio::node::cluster::{Item, Read};
 use quorate_runtime_tokio::node::stores::FIRST;
-use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
 
+use super::nodes::Nodes;
+use super::stores::SavedStore;
+use crate::app::secrets::missing_secret;
 use crate::backup::marker::Marker;
-use crate::backup::records::RowReader;
-use crate::backup::registry::SavedRegistry;
-use crate::backup::replacement::{FORMER, Inheritance};
-use crate::backup::support::{Source, cluster_failure, malformed, refused};
-use crate::backup::{app, half_restored, store};
+use crate::backup::registry::{SavedRegistry, set_limits};
+use crate::backup::support::{Source, cluster_failure, refused};
+use crate::backup::{app, half_restored, images, store};
 use crate::cluster::incomplete::first_item;
-use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::handles::NodeHandles;
-use crate::names::{self, NAMES};
 use crate::protocol::Failure;
 use crate::protocol::backup::RestoreOptions;
-
-/// The nodes in the backup, and their replacements.
-#[derive(Default)]
-struct Nodes {
-    /// The aliases of nodes and maintainers in the backup.
-    names: BTreeMap<String, String>,
-    replacements: BTreeMap<Id, Id>,
-    /// Old nodes that have no replacement yet.
-    former: BTreeMap<Id, Inheritance>,
-}
 
 /// The initial state of the new cluster.
 struct ClusterPlan {
@@ -108,26 +92,17 @@ pub(super) async fn restore(
                 std::mem::take(&mut nodes).write(handles, &mut todo).await?;
             }
             Step::WriteDatabase(at) => todo.extend(files[at].1.write(source, &files[at].0).await?),
-            Step::CreateCluster => founding.take().expect("it is planned").create(handles).await?,
+            Step::CreateCluster => {
+                // An image that no definition names is soon deleted.
+                todo.extend(images::load(handles, source, None).await?);
+                founding.take().expect("it is planned").create(handles).await?;
+            }
             Step::ConfigureCluster => set_limits(handles, quota).await?,
             Step::UnmarkStore => half_restored::unmark(handles).await?,
             Step::UnmarkNode => Marker::remove(&handles.data)?,
         }
     }
     Ok(todo)
-}
-
-async fn set_limits(handles: &NodeHandles, saved: Option<Quota>) -> Result<(), Failure> {
-    bug!(restore_forgets_the_limits => return Ok(()));
-    let Some(quota) = saved.filter(|it| *it != Quota::default()) else { return Ok(()) };
-    let command = Command::SetQuota {
-        bytes: Some(quota.bytes),
-        history_bytes: Some(quota.history_bytes),
-        history_ms: Some(quota.history_ms),
-    };
-    let set = handles.node.cluster().execute(command).await;
-    set.map(drop)
-        .map_err(|error| refused(format!("the registry's limits could not be set: {error}")))
 }
 
 /// Returns whether an interrupted restore had already created the cluster.
@@ -147,92 +122,6 @@ async fn is_cluster_created(handles: &NodeHandles, saved_revision: u64) -> Resul
     }
 }
 
-impl Nodes {
-    async fn read(handles: &NodeHandles, source: &Source<'_>) -> Result<Nodes, Failure> {
-        let mut nodes = Nodes::default();
-        let mut inherited = BTreeMap::new();
-        if let Ok(main) = store::part(source, FIRST) {
-            let mut reader = RowReader::new(&source.repository, main);
-            while let Some(rows) = reader.next().await? {
-                // Rows are in key order.
-                let is_past =
-                    rows.last().is_some_and(|(key, _)| &key[..] > b".quorate0".as_slice());
-                for (key, value) in rows {
-                    let (Ok(key), Value::Register(value)) = (std::str::from_utf8(&key), value)
-                    else {
-                        continue;
-                    };
-                    if let Some(who) = key.strip_prefix(NAMES) {
-                        nodes
-                            .names
-                            .insert(who.to_owned(), String::from_utf8_lossy(&value).into_owned());
-                    } else if let Some(old) =
-                        key.strip_prefix(FORMER).and_then(|id| id.parse::<Id>().ok())
-                    {
-                        inherited.insert(
-                            old,
-                            serde_json::from_slice(&value).map_err(|_| malformed(key))?,
-                        );
-                    }
-                }
-                if is_past {
-                    break;
-                }
-            }
-        }
-        let of_nodes = |names: &BTreeMap<String, String>| -> BTreeMap<Id, String> {
-            names.iter().filter_map(|(who, name)| Some((who.parse().ok()?, name.clone()))).collect()
-        };
-        let (old, mut new) = (of_nodes(&nodes.names), of_nodes(&names::all(&handles.node).await?));
-        // An interrupted restore may have written the old names already.
-        new.retain(|node, _| !old.contains_key(node) || node.0 == handles.node.id());
-        let given = handles.joining.as_ref().and_then(|it| it.config().name.clone());
-        if let Some(host) = given.or_else(quorate_platform::host_name) {
-            new.entry(Id(handles.node.id())).or_insert(host);
-        }
-        bug!(restore_ignores_the_host_name => new.clear());
-        let origin = source.manifest.origin.node.parse().map_err(|_| malformed("the node's id"))?;
-        nodes.replacements = replacements(&old, &new, (origin, Id(handles.node.id())));
-        nodes.former = inherited;
-        for node in old.into_keys() {
-            nodes.former.entry(node).or_default();
-        }
-        Ok(nodes)
-    }
-
-    /// Writes the aliases, and the pending settings of the nodes that have no replacement yet.
-    async fn write(mut self, handles: &NodeHandles, todo: &mut Vec<String>) -> Result<(), Failure> {
-        let current = names::all(&handles.node).await?;
-        let mut records = Vec::new();
-        for (old, new) in &self.replacements {
-            self.former.remove(old);
-            let name = self.names.remove(&old.to_string());
-            let is_unnamed = !current.contains_key(&new.to_string());
-            self.names.extend(name.filter(|_| is_unnamed).map(|name| (new.to_string(), name)));
-        }
-        let mut waiting = Vec::new();
-        for (old, inheritance) in &self.former {
-            let name = self.names.entry(old.to_string());
-            waiting.push(name.or_insert_with(|| format!("former-{}", old.0.short())).clone());
-            records.push((format!("{FORMER}{old}"), encode(inheritance)));
-        }
-        records.extend(
-            self.names.into_iter().map(|(who, name)| (format!("{NAMES}{who}"), name.into_bytes())),
-        );
-        for (key, value) in records {
-            handles.node.put(key.as_bytes(), &value).await.map_err(node_failure)?;
-        }
-        if !waiting.is_empty() {
-            todo.push(format!(
-                "replace the other nodes ({}): invite a new node for each, then run `quorate name \
-                 ID NAME` to give it the old node's labels, applications and stores",
-                waiting.join(", ")
-            ));
-        }
-        Ok(())
-    }
-}
-
 impl ClusterPlan {
     async fn create(self, handles: &NodeHandles) -> Result<(), Failure> {
         let founded = handles.node.cluster().restore(self.items, self.revision).await;
@@ -244,19 +133,13 @@ impl ClusterPlan {
     async fn plan(
         handles: &NodeHandles,
         source: &Source<'_>,
-        SavedRegistry { incomplete, level, revision, mut items, secrets, view, .. }: SavedRegistry,
+        saved: SavedRegistry,
         nodes: &mut Nodes,
         options: &RestoreOptions,
         todo: &mut Vec<String>,
     ) -> Result<ClusterPlan, Failure> {
-        let taken = WallTime(source.manifest.origin.created_ms);
-        // An earlier version may already have restored a backup of its own, with longer revisions.
-        bug!(restored_revisions_are_long => let level = None);
-        let first =
-            if level.is_some() { short_first_revision } else { first_revision_after_restore };
-        let revision = first(revision, taken, WallTime(now_ms()))
-            .ok_or_else(|| refused("this machine's clock is far in the future: correct it"))?
-            .max(options.min_revision);
+        let revision = saved.first_revision(&source.manifest.origin, options.min_revision)?;
+        let SavedRegistry { incomplete, mut items, secrets, view, .. } = saved;
         let item = |key: String, value: Vec<u8>| Item {
             key: Bytes::from(key),
             value: value.into(),
@@ -275,18 +158,10 @@ impl ClusterPlan {
         todo.extend(lacking_secrets(&view, &items));
         let me = Id(handles.node.id());
         let mut labels = BTreeSet::new();
-        for node in view.nodes() {
-            if let Some(card) = view.card(node) {
-                // The maintenance was that of the old machine.
-                let card = Card { cordoned: false, draining: false, ..card.clone() };
-                nodes.former.entry(Id(node)).or_default().card = Some(card);
-            }
-        }
-        for (old, new) in &nodes.replacements {
-            if let Some(card) = nodes.former.get(old).and_then(|former| former.card.as_ref()) {
-                items.push(item(Key::Card(new.0).text(), encode(card)));
-                labels.extend(card.labels.iter().filter(|_| *new == me).cloned());
-            }
+        nodes.take_cards(&view);
+        for (new, card) in nodes.inherited_cards() {
+            items.push(item(Key::Card(new.0).text(), encode(&card)));
+            labels.extend(card.labels.into_iter().filter(|_| new == me));
         }
         let (runs_apps, replacements) = (handles.apps.is_some(), nodes.replacements.clone());
         let target = Target { node: me, labels, runs_apps, replacements, revision };
@@ -375,53 +250,13 @@ async fn stores(
     marker: &mut Marker,
     todo: &mut Vec<String>,
 ) -> Result<(), Failure> {
-    let mut all = Vec::new();
-    for part in &source.manifest.parts {
-        if let Contents::Store { name, only_for, archived, newcomers_read_all } = &part.contents {
-            all.push((name, only_for, *archived, *newcomers_read_all));
+    for saved in SavedStore::all(source, nodes) {
+        todo.extend(saved.advice(handles).await?);
+        if !marker.stores.contains(&saved.saved_name) {
+            saved.write(handles, source).await?;
+            marker.stores.insert(saved.saved_name);
+            marker.write(&handles.data)?;
         }
-    }
-    // Restore archived stores first: each is recreated under its old name, which a live store may
-    // have reused.
-    all.sort_by_key(|(_, _, archived, _)| !archived);
-    for (saved, only_for, archived, newcomers_read_all) in all {
-        let name = match saved.split_once('~') {
-            None => saved.clone(),
-            Some((name, _)) if archived => name.to_owned(),
-            // The newer of two stores that were created with the same name on different sides of a
-            // partition.
-            Some((name, id)) => format!("{}-{id}", &name[..name.len().min(MAX_NAME_BYTES - 9)]),
-        };
-        let mut members = BTreeSet::new();
-        for old in only_for.iter().flatten().filter_map(|id| id.parse::<Id>().ok()) {
-            match nodes.replacements.get(&old) {
-                Some(new) => drop(members.insert(new.0)),
-                None if archived => {}
-                None => drop(nodes.former.entry(old).or_default().stores.insert(name.clone())),
-            }
-        }
-        let is_alone = handles.node.quick_status().await.map_err(node_failure)?.members.len() == 1;
-        if newcomers_read_all == Some(false) && is_alone && !archived {
-            todo.push(format!(
-                "store `{name}` hides earlier data from new members, so only this node can read the restored data"
-            ));
-        }
-        if marker.stores.contains(saved) {
-            continue;
-        }
-        let target = store::open(handles, &name, only_for.as_ref().map(|_| members)).await?;
-        store::begin(source, saved, &target).await?;
-        store::fill(source, saved, &target, true).await?;
-        // The main store's mark stands for the whole restore.
-        if name != FIRST {
-            half_restored::unmark(&target).await?;
-        }
-        drop(target);
-        if let (true, Some(stores)) = (archived, &handles.stores) {
-            stores.archive(&name).await.map_err(|error| refused(error.to_string()))?;
-        }
-        marker.stores.insert(saved.clone());
-        marker.write(&handles.data)?;
     }
     Ok(())
 }
