@@ -226,6 +226,10 @@ const UNUSED: &[&str] = &[
     "token owner",
     // It takes etcd's flags in place of `--data`. The operator uses `up --etcd`.
     "etcd",
+    // They need a bucket, and would take the credentials of the machine that runs the simulation.
+    "backup enable",
+    "backup disable",
+    "backup status",
     // They need a webhook's server.
     "notify",
     // It needs the kernel's FUSE.

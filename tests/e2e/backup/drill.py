@@ -215,6 +215,7 @@ def drill(binary: Path, rclone: str | None, root: Path, cleanup: ExitStack) -> N
     check(row > acknowledged[1], "the database has every commit from before the backup")
     check(new_token > old_token, "fencing tokens continue above the old ones")
     check(alpha.json("reg", "put", "config/new", "1")["revision"] > old_revision, "so do revisions")
+    alpha.run("backup", "disable")
     until("doctor is content", lambda: all(n.succeeds("doctor", "--strict") for n in nodes.values()))
 
     alpha.run("backup", "restore", locations[-1], "--app", "shop", "--yes", "--stopped")

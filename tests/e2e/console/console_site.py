@@ -165,6 +165,7 @@ def running_site(binary: Path, home: Path, browser: Browser) -> Iterator[Site]:
         for name, node in nodes.items():
             site.ada.run("name", node.id, name)
         site.ada.retry("node", "label", "ada", "rack=a")
+        site.ada.retry("backup", "disable")
         for name, definition in DEFINITIONS.items():
             site.apply(name, definition)
         until("the applications are ready", lambda: all(site.ready_on(name) for name in DEFINITIONS))

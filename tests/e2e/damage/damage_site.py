@@ -136,6 +136,7 @@ class Site:
             f'name = "shop"\nrun = {program}\nttl = "10s"\nfiles = ["uploads"]\n'
             f'database.main = {{ path = "main.db", copies = 2 }}\n'
         )
+        self.do(self.nodes[0], "backup", "disable")
         self.do(self.nodes[0], "app", "apply", self.root / "shop.toml")
 
     def provoke(self, kind: str, node: Member) -> None:

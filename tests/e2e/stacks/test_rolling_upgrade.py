@@ -138,6 +138,7 @@ class RollingUpgrade(unittest.TestCase):
         site.start(machine)
         self.upgraded.add(machine)
         until("it is back", lambda: site.must(machine, "node", "uncordon", site.ids[machine]), tolerate=(Failure,))
+        site.must(machine, "backup", "disable")
         until("it is healthy", lambda: site.must(machine, "doctor", "--strict"), interval_s=0.5, tolerate=(Failure,))
 
     def levels(self, machine: int) -> tuple[int, int]:

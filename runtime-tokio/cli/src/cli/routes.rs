@@ -11,9 +11,10 @@ const LOCAL: &str = "up, etcd, mirror serve, dev, demo, init, config, shell, sim
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
     rollout rollback, rollout publish, rollout verify, proof verify, key protect, reg import";
 
-/// No caller from the network may have the node write to any path, or get the owner's token or a stack's
-/// decrypted project.
-const SOCKET_ONLY: [&str; 3] = ["mirror backup", "token owner", "env"];
+/// No caller from the network may have the node write to any path or bucket, end its backups, or get the
+/// owner's token or a stack's decrypted project.
+const SOCKET_ONLY: [&str; 5] =
+    ["backup enable", "backup disable", "mirror backup", "token owner", "env"];
 
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {

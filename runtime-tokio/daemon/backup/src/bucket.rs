@@ -17,7 +17,6 @@ mod settings;
 use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::layout::Object;
-pub(crate) use settings::capture;
 use settings::{configure, configure_with, without_credentials};
 
 /// Maximum number of retries of a failed request, and the total time allowed for them.

@@ -6,8 +6,6 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
-
 /// The keys, region and endpoint of a bucket. They replace the `AWS_` variables and profiles.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "BucketCredentials")]
@@ -19,17 +17,17 @@ pub struct Credentials {
     pub(crate) authorities: Option<String>,
 }
 
+#[cfg(not(feature = "s3"))]
 impl Credentials {
-    /// Reads them from this process's environment and AWS profile.
+    /// Stands in for the function that reads them from the environment.
     ///
     /// # Errors
     ///
-    /// Fails if there are none, or if they expire or depend on this machine.
-    pub fn from_environment() -> Result<Credentials, Error> {
-        #[cfg(feature = "s3")]
-        return crate::bucket::capture();
-        #[cfg(not(feature = "s3"))]
-        Err(Error::Usage("this build has no S3 support: build with the feature `s3`".into()))
+    /// Always fails in this build.
+    pub fn from_environment() -> Result<Credentials, crate::error::Error> {
+        Err(crate::error::Error::Usage(
+            "this build has no S3 support: build with the feature `s3`".into(),
+        ))
     }
 }
 

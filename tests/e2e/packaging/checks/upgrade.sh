@@ -102,6 +102,7 @@ for n in 1 2 3; do
     on $n systemctl restart quorate
     runs $n "$binary"
     eventually node $n node uncordon h$n
+    eventually node $n backup disable
     eventually node $n doctor --strict
     progress
 done

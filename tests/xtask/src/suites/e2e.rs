@@ -254,6 +254,12 @@ pub(crate) fn traces(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "{bin}/python tests/e2e/traces/trace_checks.py {binary} {earlier...}").run()?)
 }
 
+pub(crate) fn backup_setting(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let checks = &cx.input.args;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/backup/cluster_setting.py {binary} {checks...}").run()?)
+}
+
 pub(crate) fn notify(cx: &Context) -> Result {
     let binary = cx.binary()?;
     let checks = &cx.input.args;

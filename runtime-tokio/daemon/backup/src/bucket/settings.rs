@@ -52,8 +52,19 @@ pub(super) fn configure_with(
     Ok((builder, authorities.transpose()?.unwrap_or_default()))
 }
 
+impl Credentials {
+    /// Reads them from this process's environment and AWS profile.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are none, or if they expire or depend on this machine.
+    pub fn from_environment() -> Result<Credentials, Error> {
+        capture()
+    }
+}
+
 /// Returns the settings of the environment and the profile, for other machines to use from now on.
-pub(crate) fn capture() -> Result<Credentials, Error> {
+fn capture() -> Result<Credentials, Error> {
     let (builder, bundle) = find()?;
     check_keys(&builder)?;
     if builder.get_config_value(&Key::Token).is_some() {

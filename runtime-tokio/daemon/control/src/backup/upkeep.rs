@@ -75,14 +75,14 @@ impl Work {
         let ready: Vec<Name> = ready.map(|(name, _)| name).collect();
         let mut earlier = std::mem::take(&mut self.of_apps);
         for (name, app) in view.apps().filter(|(name, _)| !withheld.contains(*name)) {
-            let Some(duty) = duty::of(&view, name, handles.node.id(), ready.contains(name)) else {
+            let Some(due) = duty::of(&view, name, handles.node.id(), ready.contains(name)) else {
                 continue;
             };
-            let same = earlier.remove(name).filter(|it| it.0 == duty && it.1 == app.definition);
+            let same = earlier.remove(name).filter(|it| it.0 == due && it.1 == app.definition);
             let assigned = same.unwrap_or_else(|| {
                 let enabled = Arc::clone(&self.enabled);
-                let work = keep_app(Arc::clone(handles), enabled, name.clone(), duty);
-                (duty, app.definition.clone(), AbortOnDropHandle::new(task::spawn(work)))
+                let work = keep_app(Arc::clone(handles), enabled, name.clone(), due);
+                (due, app.definition.clone(), AbortOnDropHandle::new(task::spawn(work)))
             });
             self.of_apps.insert(name.clone(), assigned);
         }

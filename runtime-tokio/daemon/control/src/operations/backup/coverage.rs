@@ -11,7 +11,10 @@ use crate::declaration::prelude::*;
 use crate::protocol::coverage::{CoverageDoc, CoverageState, CoveredDoc, NodeScheduleDoc};
 
 pub(super) const DECLARATION: Declaration = declare::<Coverage>()
-    .commands(&[sends::<Coverage>("backup status", &["quorate backup status"])]);
+    .commands(&[sends::<Coverage>("backup status", &["quorate backup status"])])
+    .routes(&[get("/v1/backup/status", "backupCoverage", Permission::ReadAll)
+        .summary("Get how far the backups of the cluster and of each application reach")
+        .sends(|_| Ok(Coverage.into()))]);
 
 /// Show how far the backups of the cluster and of each application reach; exits with 1 after a lapse
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]

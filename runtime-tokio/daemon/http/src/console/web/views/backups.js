@@ -1,4 +1,4 @@
-// This node's backup schedule and latest backup.
+// The cluster's backups, and this node's schedule and latest backup.
 
 import { send } from '../lib/api.js';
 import { capitalized, duration, number, quorate, size, utc } from '../lib/format.js';
@@ -17,10 +17,24 @@ export function backupsView({ session, status }) {
   const ofMirror = mirrored && panel('Mirrored stores', facts([['Latest backup', sentence(mirrored)]]));
   return html`${heading({
     title: 'Backups',
-    summary:
-      "A backup has all stores, the registry and the applications' data. These are the ones that this node makes.",
+    summary: "A backup has all stores, the registry and the applications' data.",
     actions: session.owner && location && button('Back up now', () => backUp(location), 'primary'),
-  })}${ofMirror ?? nothing}${loaded(live, details)}`;
+  })}${ofCluster(status.health.backups)}${ofMirror ?? nothing}${loaded(live, details)}`;
+}
+
+/** @param {Health['backups']} coverage */
+function ofCluster(coverage) {
+  if (!coverage) return nothing;
+  if (!coverage.location) {
+    return panel('Backups of the cluster', empty('They are off.', 'quorate backup enable s3://BUCKET/PREFIX'));
+  }
+  /** @type {Parameters<typeof facts>[0]} */
+  const rows = [['Location', html`<code>${coverage.location}</code>`]];
+  for (const { app, state, current_ms, error } of coverage.parts) {
+    const reach = current_ms ? `up to ${utc(current_ms)} UTC` : 'nothing yet';
+    rows.push([app ?? 'Cluster', `${capitalized(state)}, ${reach}${error ? `: ${error}` : ''}`]);
+  }
+  return panel('Backups of the cluster', facts(rows));
 }
 
 /** @param {BackupStatus} backups */
@@ -42,8 +56,8 @@ function details({ location, every_ms, failures, error, last }) {
     ]);
   return [
     error ? notice('bad', sentence(capitalized(error))) : nothing,
-    panel('Latest backup', latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/')),
-    panel('Schedule', schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.'))),
+    panel('Latest backup of this node', latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/')),
+    panel('Schedule of this node', schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.'))),
   ];
 }
 
