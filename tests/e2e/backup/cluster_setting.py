@@ -49,9 +49,7 @@ class Webhook(ThreadingHTTPServer):
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
-                message = json.loads(
-                    self.rfile.read(int(self.headers["content-length"]))
-                )
+                message = json.loads(self.rfile.read(int(self.headers["content-length"])))
                 messages[message["id"]] = message
                 self.send_response(204)
                 self.end_headers()
@@ -63,11 +61,7 @@ class Webhook(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def events(self) -> list[str]:
-        return [
-            it["event"]
-            for it in list(self.messages.values())
-            if it["check"] == "coverage"
-        ]
+        return [it["event"] for it in list(self.messages.values()) if it["check"] == "coverage"]
 
 
 @dataclass
@@ -94,9 +88,7 @@ class Site:
         return {**os.environ, **keys, **more}
 
     def enable(self, *arguments: object, **variables: str) -> Any:
-        return self.any.json(
-            "backup", "enable", *arguments, env=self.laptop(**variables)
-        )
+        return self.any.json("backup", "enable", *arguments, env=self.laptop(**variables))
 
     def refusal(self, *arguments: object, **variables: str) -> str:
         result = self.any.attempt("backup", *arguments, env=self.laptop(**variables))
@@ -105,25 +97,17 @@ class Site:
 
     def deploy(self, name: str) -> None:
         (self.directory / f"{name}.rows").touch()
-        run = json.dumps(
-            [sys.executable, "-c", SHOP, str(self.directory / f"{name}.rows")]
-        )
+        run = json.dumps([sys.executable, "-c", SHOP, str(self.directory / f"{name}.rows")])
         file = self.directory / f"{name}.toml"
-        file.write_text(
-            f'name = "{name}"\nrun = {run}\nttl = "5s"\ndatabase.main.path = "main.db"\n'
-        )
+        file.write_text(f'name = "{name}"\nrun = {run}\nttl = "5s"\ndatabase.main.path = "main.db"\n')
         self.any.run("app", "apply", file)
         until(f"{name} commits", lambda: self.last_row(name), PATIENCE_S)
 
     def last_row(self, name: str) -> int:
-        return int(
-            ["0", *(self.directory / f"{name}.rows").read_text().split("\n")[:-1]][-1]
-        )
+        return int(["0", *(self.directory / f"{name}.rows").read_text().split("\n")[:-1]][-1])
 
     def parts(self, node: Node | None = None) -> dict[str, Any]:
-        found = json.loads(
-            (node or self.any).attempt("--json", "backup", "status").stdout
-        )
+        found = json.loads((node or self.any).attempt("--json", "backup", "status").stdout)
         return {part["app"] or "cluster": part for part in found["parts"]}
 
     def await_current(self, *names: str) -> None:
@@ -132,10 +116,7 @@ class Site:
 
         def is_current(node: Node) -> bool:
             parts = self.parts(node)
-            return all(
-                parts[it]["state"] == "current" and parts[it]["current_ms"] >= now_ms
-                for it in names
-            )
+            return all(parts[it]["state"] == "current" and parts[it]["current_ms"] >= now_ms for it in names)
 
         until(
             f"{names} are current",
@@ -148,15 +129,11 @@ class Site:
         """Waits until `doctor` gives this verdict on every node."""
 
         def agrees(node: Node) -> bool:
-            checks = map(
-                json.loads, node.attempt("--json", "doctor").stdout.splitlines()
-            )
+            checks = map(json.loads, node.attempt("--json", "doctor").stdout.splitlines())
             check = next((it for it in checks if it.get("check") == "coverage"), None)
             if not check:
                 return verdict is None
-            found = (
-                "fail" if not check["ok"] else "warn" if check["warning"] else "pass"
-            )
+            found = "fail" if not check["ok"] else "warn" if check["warning"] else "pass"
             return found == verdict and text in check["finding"]
 
         until(
@@ -186,34 +163,24 @@ class Site:
 
 
 def metric(node: Node, name: str) -> float:
-    with urlopen(
-        Request(f"http://{node.http}/metrics", headers=node.headers)
-    ) as response:
-        found = re.search(
-            f"^{re.escape(name)} (.*)$", response.read().decode(), re.MULTILINE
-        )
+    with urlopen(Request(f"http://{node.http}/metrics", headers=node.headers)) as response:
+        found = re.search(f"^{re.escape(name)} (.*)$", response.read().decode(), re.MULTILINE)
     assert found, name
     return float(found[1])
 
 
 def check_refusals(site: Site) -> None:
-    assert "no credentials" in site.refusal(
-        "enable", LOCATION, AWS_ACCESS_KEY_ID="", AWS_SECRET_ACCESS_KEY=""
-    )
+    assert "no credentials" in site.refusal("enable", LOCATION, AWS_ACCESS_KEY_ID="", AWS_SECRET_ACCESS_KEY="")
     assert "expire" in site.refusal("enable", LOCATION, AWS_SESSION_TOKEN="temporary")
     assert "--keep" in site.refusal("enable", LOCATION, "--keep", "1h")
     for method in ("PUT", "GET", "DELETE"):
-        site.s3.refusal = lambda asked, _key, method=method: (
-            403 if asked == method else None
-        )  # type: ignore[misc]
+        site.s3.refusal = lambda asked, _key, method=method: 403 if asked == method else None  # type: ignore[misc]
         assert "cannot use the location" in site.refusal("enable", LOCATION), method
 
     # Only the first node's request passes.
     puts = iter([None])
     site.s3.refusal = lambda method, _key: next(puts, 403) if method == "PUT" else None
-    assert re.search(
-        "(ben|cai) cannot use the location", site.refusal("enable", LOCATION)
-    )
+    assert re.search("(ben|cai) cannot use the location", site.refusal("enable", LOCATION))
     site.s3.refusal = lambda _method, _key: None
     site.s3.objects.clear()
     assert site.parts() == {}
@@ -248,15 +215,9 @@ def check_setting(site: Site) -> None:
     site.any.run("app", "stop", "later")
     site.await_current("cluster", "later")
     assert site.restored_rows(LOCATION, "later", key) >= site.last_row("later")
-    before = site.s3.names("prod/cluster/backups/") + site.s3.names(
-        "prod/apps/later/backups/"
-    )
+    before = site.s3.names("prod/cluster/backups/") + site.s3.names("prod/apps/later/backups/")
     time.sleep(75)
-    assert (
-        site.s3.names("prod/cluster/backups/")
-        + site.s3.names("prod/apps/later/backups/")
-        == before
-    )
+    assert site.s3.names("prod/cluster/backups/") + site.s3.names("prod/apps/later/backups/") == before
     site.any.run("put", "greeting", "hello")
     site.await_current("cluster")
     listed = site.any.run(
@@ -274,9 +235,7 @@ def check_setting(site: Site) -> None:
 
 def check_key(site: Site, key: str) -> None:
     assert site.enable(LOCATION, AWS_ACCESS_KEY_ID="second")["recovery_key"] is None
-    site.s3.refusal = lambda _method, _key: (
-        403 if "Credential=first" in site.s3.authorization else None
-    )
+    site.s3.refusal = lambda _method, _key: 403 if "Credential=first" in site.s3.authorization else None
     site.await_current("cluster", "shop", "later")
     site.s3.refusal = lambda _method, _key: None
     assert site.enable(LOCATION, "--show-key")["recovery_key"] == key
@@ -295,17 +254,13 @@ def check_key(site: Site, key: str) -> None:
     site.any.run("backup", "disable", "--yes")
     site.any.run("app", "stop", "shop")
     time.sleep(5)
-    contents += [
-        file.read_bytes() for file in site.directory.rglob("*") if file.is_file()
-    ]
+    contents += [file.read_bytes() for file in site.directory.rglob("*") if file.is_file()]
     assert not any(secret in it for secret in hidden for it in contents)
 
     before = site.s3.names("prod/")
     site.any.run("secret", "set", "PASSWORD", input="another")
     assert "has backups already" in site.refusal("enable", LOCATION)
-    assert "does not open" in site.refusal(
-        "enable", LOCATION, QUORATE_BACKUP_PASSPHRASE="wrong"
-    )
+    assert "does not open" in site.refusal("enable", LOCATION, QUORATE_BACKUP_PASSPHRASE="wrong")
     time.sleep(5)
     assert site.s3.names("prod/") == before
     site.enable(LOCATION, QUORATE_BACKUP_PASSPHRASE=key)
@@ -340,10 +295,7 @@ def check_failures(site: Site) -> None:
     site.await_verdict("fail", "403")
     assert site.last_row("shop") > row + 60, "the application goes on"
     for node in site.running:
-        assert (
-            not node.succeeds("backup", "status")
-            and metric(node, "quorate_backup_lapsed") >= 1
-        )
+        assert not node.succeeds("backup", "status") and metric(node, "quorate_backup_lapsed") >= 1
         assert node.json("status")["health"]["verdict"] == "failing"
     print(site.any.attempt("backup", "status").stdout.decode(), site.any.run("status"))
     until("the lapse is told", lambda: "failing" in webhook.events(), PATIENCE_S)
@@ -354,13 +306,8 @@ def check_failures(site: Site) -> None:
     row = site.last_row("shop")
     site.await_current("cluster", "shop")
     site.await_verdict("pass")
-    assert (
-        metric(site.any, 'quorate_app_backup_time_seconds{app="shop"}')
-        > time.time() - 30
-    )
-    assert site.restored_rows(LOCATION, "shop", key) >= row and site.s3.names(
-        "prod/cluster/backups/"
-    )
+    assert metric(site.any, 'quorate_app_backup_time_seconds{app="shop"}') > time.time() - 30
+    assert site.restored_rows(LOCATION, "shop", key) >= row and site.s3.names("prod/cluster/backups/")
     until("its end is told", lambda: "resolved" in webhook.events(), PATIENCE_S)
     assert [it for it in webhook.events() if it != "warning"] == [
         "failing",
@@ -370,9 +317,7 @@ def check_failures(site: Site) -> None:
     hold = site.s3.hold("PUT", "prod")
     row = site.last_row("shop")
     site.await_verdict("fail", "shop")
-    assert site.last_row("shop") > row + 60, (
-        "a bucket that hangs does not delay the application"
-    )
+    assert site.last_row("shop") > row + 60, "a bucket that hangs does not delay the application"
     hold.is_catching = False
     hold.release()
     site.await_current("cluster", "shop")
@@ -441,16 +386,9 @@ CHECKS: dict[str, Callable[[Site], None]] = {
 
 def run(binary: str, check: str) -> None:
     with ExitStack() as cleanup:
-        directory = Path(
-            cleanup.enter_context(
-                tempfile.TemporaryDirectory(prefix="quorate-setting-")
-            )
-        )
+        directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="quorate-setting-")))
         flags = [] if check == "folder" else ["--apps"]
-        nodes = {
-            name: Node(binary, directory / name, *flags, listen=free_address())
-            for name in ("ada", "ben", "cai")
-        }
+        nodes = {name: Node(binary, directory / name, *flags, listen=free_address()) for name in ("ada", "ben", "cai")}
         for node in nodes.values():
             cleanup.enter_context(node).start()
         form_cluster(list(nodes.values()))
@@ -468,15 +406,11 @@ def run(binary: str, check: str) -> None:
 
 
 def main(binary: str, *chosen: str) -> None:
-    for variable in [
-        name for name in os.environ if name.startswith(("AWS_", "QUORATE_"))
-    ]:
+    for variable in [name for name in os.environ if name.startswith(("AWS_", "QUORATE_"))]:
         del os.environ[variable]
     # The programs note their commits in the test's own directory.
     os.environ.update(QUORATE_NO_APP_USERS="true", NO_PROXY="127.0.0.1")
-    os.environ.update(
-        AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull
-    )
+    os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
     for check in chosen or CHECKS:
         run(binary, check)
 

@@ -175,7 +175,7 @@ impl Show for EnabledDoc {
                  machine and the servers, such as in a password manager.\n"
             )?,
             None => {
-                writeln!(out, "the recovery key is the one that you have; --show-key prints it")?
+                writeln!(out, "the recovery key is the one that you have; --show-key prints it")?;
             }
         }
         writeln!(out, "`quorate backup status` shows how far they reach")
