@@ -150,6 +150,11 @@ impl Site for Server<'_> {
     }
 }
 
+/// Returns a public server that is neither of these, the one with the floating IP if possible.
+fn victim(spared: [usize; 2]) -> usize {
+    (0..PRIVATE).find(|it| !spared.contains(it)).expect("there are three")
+}
+
 struct Run<'a> {
     world: &'a World,
     facts: &'a Facts,
@@ -236,11 +241,6 @@ impl<'a> Run<'a> {
         (0..NODES).find(|index| runner == Some(Id(node(*index)))).unwrap_or(0)
     }
 
-    /// Returns a public server that is neither of these, the one with the floating IP if possible.
-    fn victim(&self, spared: [usize; 2]) -> usize {
-        (0..PRIVATE).find(|it| !spared.contains(it)).expect("there are three")
-    }
-
     fn suffer(&mut self, failure_period: u64) {
         let Run { world, facts, .. } = *self;
         world.failure_period.set(failure_period);
@@ -268,8 +268,8 @@ impl<'a> Run<'a> {
     fn publish_late(&mut self) {
         let Run { world, facts, .. } = *self;
         let runner = self.runner();
-        let first = self.victim([runner; 2]);
-        let second = self.victim([runner, first]);
+        let first = victim([runner; 2]);
+        let second = victim([runner, first]);
         facts.has_trap.set(true);
         self.crash(first);
         self.reaches(PROMPTLY_MS, |it| it.facts.trapped.get().is_some());
@@ -292,11 +292,11 @@ impl<'a> Run<'a> {
     }
 
     fn flap(&mut self) {
-        let victim = self.world.below(PRIVATE);
+        let index = self.world.below(PRIVATE);
         for _ in 0..12 {
-            self.crash(victim);
+            self.crash(index);
             self.pass(PROMPTLY_MS);
-            self.resume(victim);
+            self.resume(index);
             self.pass(PROMPTLY_MS);
         }
         self.world.ensure(self.facts.changes.get() <= 5, "a server that keeps failing stays out");
@@ -325,7 +325,7 @@ impl<'a> Run<'a> {
             return self.expect(PROMPTLY_MS, "the runner's own death is published");
         }
         self.facts.blocked.set(Some(runner));
-        self.crash(self.victim([runner; 2]));
+        self.crash(victim([runner; 2]));
         self.expect(2 * PROMPTLY_MS, "another node tries what the runner cannot do");
     }
 

@@ -78,7 +78,7 @@ impl Site for RunningNode<'_> {
         match &result {
             Ok(_) => debug!(addresses = ?plan.addresses, "published the servers' addresses"),
             Err(error) => {
-                warn!(%error, provider = provider.name(), "cannot publish the servers' addresses")
+                warn!(%error, provider = provider.name(), "cannot publish the servers' addresses");
             }
         }
         result
