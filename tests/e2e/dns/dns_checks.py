@@ -141,7 +141,10 @@ def check_cloudflare(site: Site) -> None:
     for node in site.nodes.values():
         node.start()
     site.up.retry("dns", "address", "ben", ADDRESSES["ben"], "2001:db8::2")
-    timed("an IPv6 address is added after a restart", lambda: all("2001:db8::2" in mock.addresses(it, "AAAA") for it in managed))
+    timed(
+        "an IPv6 address is added after a restart",
+        lambda: all("2001:db8::2" in mock.addresses(it, "AAAA") for it in managed),
+    )
     assert lead_to(ALL) and mock.changes == changes + len(managed), "the restart has changed nothing"
 
     site.up.run("dns", "address", "cai", "10.0.0.3")
@@ -174,7 +177,11 @@ def check_hetzner(site: Site) -> None:
     timed("the floating IP has moved", lambda: mock.holder(FLOATING) in ALL - {ADDRESSES[dead]})
     changes = mock.changes
     site.nodes[dead].start()
-    until("the server is back", lambda: len((it := site.up.retry("dns", "status"))["addresses"]) == 3 and it["is_published"], PATIENCE_S)
+    until(
+        "the server is back",
+        lambda: len((it := site.up.retry("dns", "status"))["addresses"]) == 3 and it["is_published"],
+        PATIENCE_S,
+    )
     assert mock.changes == changes and not any(map(mock.holder, others)), "nothing else has moved"
 
 
