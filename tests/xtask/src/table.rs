@@ -53,6 +53,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),
     suite("dns",            Nightly, Timing, e2e::dns,               "BINARY [CHECK...]"),
     suite("notify",         Nightly, Timing, e2e::notify,            "BINARY [CHECK...]"),
+    suite("comeback",       Nightly, Timing, e2e::comeback,          "BINARY [CHECK...]"),
     suite("backup-setting", Nightly, Timing, e2e::backup_setting,    "BINARY [CHECK...]"),
     suite("etcd-all",       Nightly, Timing, e2e::etcd_all,          "BINARY"),
     suite("mobile",         Nightly, Timing, clients::mobile,        "BINARY [TEST...]"),

@@ -78,7 +78,7 @@ impl Site<'_> {
             let runs = app.runs() && world.get(restoring_key(&name(index))).is_none();
             match *data {
                 Data::Foreign => {
-                    world.ensure(runs, "a restore leaves a deployed application alone")
+                    world.ensure(runs, "a restore leaves a deployed application alone");
                 }
                 Data::Missing => world.ensure(!runs, "no application starts without its data"),
                 Data::Restored if runs => {

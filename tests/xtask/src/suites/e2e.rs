@@ -260,6 +260,12 @@ pub(crate) fn backup_setting(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 tests/e2e/backup/cluster_setting.py {binary} {checks...}").run()?)
 }
 
+pub(crate) fn comeback(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let checks = &cx.input.args;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/backup/comeback.py {binary} {checks...}").run()?)
+}
+
 pub(crate) fn notify(cx: &Context) -> Result {
     let binary = cx.binary()?;
     let checks = &cx.input.args;
