@@ -22,12 +22,13 @@ use super::signals::{listen_unless_ignored, next};
 pub(super) use key::passphrase;
 use progress::Progress;
 use quorate_control::backup::save::Saver;
-use quorate_control::backup::wanted::Scope;
+use quorate_control::backup::wanted::{Scope, Wanted};
 use quorate_control::backup::{failure, increments};
 use quorate_control::declaration::Request;
-use quorate_control::operations::backup::{Export, ExportWithSecrets, Record, Run, Status, report};
-use quorate_control::protocol::Failure;
-use quorate_control::protocol::backup::ExportReceiver;
+use quorate_control::operations::backup::{
+    Export, ExportAll, ExportWithSecrets, Record, Run, Status, report,
+};
+use quorate_control::protocol::{Failure, OUTDATED};
 use quorate_control::session::Session;
 
 const LOCATIONS: &str = "\
@@ -210,20 +211,20 @@ async fn create(
 
     let writer = Writer::create(location, passphrase, full).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
-    let wanted = saver.wanted(Scope::Everything).await;
-    let receiver = Some(ExportReceiver { known: wanted.known });
-    let export: Request = match wanted.is_encrypted {
-        true => ExportWithSecrets(receiver).into(),
-        false => Export(receiver).into(),
-    };
-
+    let Wanted { is_encrypted, known, .. } = saver.wanted(Scope::Everything).await;
     let mut progress = Progress::new(output.is_json());
-    session.ask(export).await?;
-    while let Some(reply) = session.next().await? {
-        saver.take(reply).await?;
-        let (label, done, total) = saver.progress();
-        progress.show(label, done, total);
+    let export = ExportAll { is_encrypted, known }.into();
+    match receive(&mut session, export, &mut saver, &mut progress).await {
+        // The backup that precedes an upgrade may be made with the new command.
+        Err(why) if why.detail.contains_key(OUTDATED) => {
+            saver.note("a node of 0.3.0 does not back up the images that were built");
+            let export = if is_encrypted { ExportWithSecrets.into() } else { Export.into() };
+            session = Session::open(data, true).await?;
+            receive(&mut session, export, &mut saver, &mut progress).await?;
+        }
+        received => received?,
     }
+
     let created = saver.finish(false, keep).await?;
     drop(progress);
     if created.backup.complete {
@@ -234,6 +235,21 @@ async fn create(
         }
     }
     report(created, output)
+}
+
+async fn receive(
+    session: &mut Session,
+    export: Request,
+    saver: &mut Saver,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    session.ask(export).await?;
+    while let Some(reply) = session.next().await? {
+        saver.take(reply).await?;
+        let (label, done, total) = saver.progress();
+        progress.show(label, done, total);
+    }
+    Ok(())
 }
 
 /// Switches from root to the node's user if `location` is the folder of its schedule, or can become it.

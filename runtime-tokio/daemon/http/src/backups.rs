@@ -17,10 +17,10 @@ use quorate_control::declaration::Request;
 use quorate_control::execute::execute;
 use quorate_control::handles::REPLY_QUEUE;
 use quorate_control::operations::backup::{
-    CreateSnapshot, ExportDatabase, ExportWithSecrets, Key, KeyDoc, Record, Restore, Run,
+    CreateSnapshot, ExportAll, ExportDatabase, Key, KeyDoc, Record, Restore, Run,
 };
 use quorate_control::protocol::backup::{
-    CreatedDoc, ExportReceiver, PartEndDoc, PartStartDoc, RestoreOptions, RestoreScope,
+    CreatedDoc, PartEndDoc, PartStartDoc, RestoreOptions, RestoreScope,
 };
 use quorate_control::protocol::{Failure, Reply};
 use quorate_core::apps::values::Name;
@@ -96,7 +96,7 @@ pub(super) async fn download(state: ApiState, headers: HeaderMap) -> Result<Resp
     };
 
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let request = ExportWithSecrets(Some(ExportReceiver::default())).into();
+    let request = ExportAll { is_encrypted: true, known: Vec::new() }.into();
     let export = execute(Arc::clone(&state.handles), request, sender);
     let export = AbortOnDropHandle::new(task::spawn(export.in_current_span()));
     let (body, pieces) = mpsc::channel(WAITING_PIECES);

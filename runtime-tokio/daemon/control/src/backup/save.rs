@@ -67,6 +67,11 @@ impl Saver {
         Wanted { scope, is_encrypted: self.parts.0.is_encrypted(), known }
     }
 
+    /// Adds a remark to the backup.
+    pub fn note(&mut self, text: &str) {
+        self.receiver.notes.push(text.to_owned());
+    }
+
     /// Processes all replies of an export that runs in this process.
     pub(super) async fn take_all<F: Future<Output = Result<(), Failure>>>(
         &mut self,

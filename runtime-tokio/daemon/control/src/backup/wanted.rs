@@ -2,8 +2,6 @@
 
 use quorate_backup::Contents;
 
-use crate::protocol::backup::ExportReceiver;
-
 /// Which data a backup covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -25,10 +23,9 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// Returns what a command wants. One of 0.3.0 sends no `receiver`.
-    pub(crate) fn by_command(receiver: Option<ExportReceiver>, is_encrypted: bool) -> Wanted {
-        let scope = if receiver.is_some() { Scope::Everything } else { Scope::WithoutPrograms };
-        Wanted { scope, is_encrypted, known: receiver.map_or_default(|it| it.known) }
+    /// Returns what a command of 0.3.0 wants.
+    pub(crate) fn by_old_command(is_encrypted: bool) -> Wanted {
+        Wanted { scope: Scope::WithoutPrograms, is_encrypted, known: Vec::new() }
     }
 
     /// Returns whether the receiver has the bytes of this part.

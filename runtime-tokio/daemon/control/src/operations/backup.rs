@@ -8,6 +8,7 @@ mod create_snapshot;
 mod disable;
 mod enable;
 mod export;
+mod export_all;
 mod export_database;
 mod export_with_secrets;
 mod hold;
@@ -24,6 +25,7 @@ pub use check_restore::{CheckRestore, OverwritesDoc};
 pub use coverage::coverage_lines;
 pub use create_snapshot::CreateSnapshot;
 pub use export::Export;
+pub use export_all::ExportAll;
 pub use export_database::ExportDatabase;
 pub use export_with_secrets::ExportWithSecrets;
 pub use hold::Hold;
@@ -42,6 +44,7 @@ pub(super) const ALL: &[Declaration] = &[
     disable::DECLARATION,
     coverage::DECLARATION,
     export::DECLARATION,
+    export_all::DECLARATION,
     export_with_secrets::DECLARATION,
     key::DECLARATION,
     record::DECLARATION,

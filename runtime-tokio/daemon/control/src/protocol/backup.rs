@@ -36,13 +36,6 @@ pub struct RestoreOptions {
     pub min_revision: u64,
 }
 
-/// What a command tells the node about the location to which it writes an export.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ExportReceiver {
-    /// The parts that it has already.
-    pub known: Vec<Contents>,
-}
-
 one_of! {
     /// What an export sends between the bytes of its parts.
     pub enum ExportReply {

@@ -1,18 +1,17 @@
-//! The contents of a backup at a location that an earlier version has left unencrypted.
+//! The contents of an unencrypted backup, for a command or from a node of 0.3.0.
 
 use crate::backup::backups;
 use crate::backup::export::export;
 use crate::backup::wanted::Wanted;
 use crate::declaration::prelude::*;
-use crate::protocol::backup::{ExportReceiver, ExportReply};
+use crate::protocol::backup::ExportReply;
 
 pub(super) const DECLARATION: Declaration = declare::<Export>();
 
 /// Streams the contents of a backup. The caller stores them, using its own permissions and
 /// credentials.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Export(pub Option<ExportReceiver>);
+pub struct Export;
 
 impl Operation for Export {
     const FAMILY: Family = Family::Backup;
@@ -30,6 +29,6 @@ impl Operation for Export {
         replies: &Replies<ExportReply>,
     ) -> Result<(), Failure> {
         backups(context.handles)?;
-        export(context.handles, &Wanted::by_command(self.0, false), replies).await
+        export(context.handles, &Wanted::by_old_command(false), replies).await
     }
 }

@@ -1,17 +1,16 @@
-//! The contents of an encrypted backup.
+//! The contents of an encrypted backup, for a command or from a node of 0.3.0.
 
 use crate::backup::backups;
 use crate::backup::export::export;
 use crate::backup::wanted::Wanted;
 use crate::declaration::prelude::*;
-use crate::protocol::backup::{ExportReceiver, ExportReply};
+use crate::protocol::backup::ExportReply;
 
 pub(super) const DECLARATION: Declaration = declare::<ExportWithSecrets>();
 
 /// Streams the contents of a backup, with the values of the secrets. The caller must encrypt the backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct ExportWithSecrets(pub Option<ExportReceiver>);
+pub struct ExportWithSecrets;
 
 impl Operation for ExportWithSecrets {
     const FAMILY: Family = Family::Backup;
@@ -28,6 +27,6 @@ impl Operation for ExportWithSecrets {
         replies: &Replies<ExportReply>,
     ) -> Result<(), Failure> {
         backups(context.handles)?;
-        export(context.handles, &Wanted::by_command(self.0, true), replies).await
+        export(context.handles, &Wanted::by_old_command(true), replies).await
     }
 }
