@@ -151,6 +151,10 @@ fn changes(name: &str, records: &[Record], plan: &Plan, notes: &mut Vec<String>)
     let (mut ours, others): (Vec<&Record>, Vec<&Record>) =
         deciding.iter().partition(|it| it.is_ours(plan));
     let elsewhere = Vec::from_iter(others.iter().map(|it| it.content.as_str())).join(", ");
+    if others.iter().any(|it| it.kind == "CNAME") {
+        notes.push(format!("{name} is left alone: it is an alias of {elsewhere}"));
+        return None;
+    }
     if ours.is_empty() && !others.is_empty() {
         notes.push(format!(
             "{name} is left alone: it leads to {elsewhere}. To move it here, give it a record with a server's address"

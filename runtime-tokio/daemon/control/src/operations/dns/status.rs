@@ -47,7 +47,9 @@ impl Show for DnsDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let name = |node: &str| name_of(node).unwrap_or(short(node)).to_owned();
         let width = self.servers.iter().map(|it| name(&it.node).len()).max().unwrap_or(0);
-        let servers = self.servers.iter().map(|it| {
+        let mut servers = Vec::from_iter(&self.servers);
+        servers.sort_by_key(|it| name(&it.node));
+        let servers = servers.into_iter().map(|it| {
             let addresses = Vec::from_iter(it.addresses.iter().map(ToString::to_string)).join(", ");
             let state = if self.provider.is_some() { it.state.as_str() } else { "" };
             format!("{:<width$}  {addresses:<15}  {state}", name(&it.node))
