@@ -6,6 +6,7 @@ cargo xtask python tests/e2e/backup/comeback.py BINARY [disaster | interruptions
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -193,7 +194,7 @@ def check_disaster(site: Site) -> None:
     new = site.cluster("dee", "eli", "fay")
     assert "passphrase" in site.refusal(new[1], QUORATE_BACKUP_PASSPHRASE="wrong")
     printed = site.restore(new[1], AWS_ACCESS_KEY_ID="renewed")
-    assert "shop   data up to 20" in printed.replace("shop  d", "shop   d") and "`idle` is stopped" in printed
+    assert re.search("shop +data up to 20", printed) and "`idle` is stopped" in printed
     assert f"backups continue to {LOCATION}" in printed and "point shop.example.test at " in printed
     for name, before in starts.items():
         starts[name] = site.start_after(name, before)
@@ -381,6 +382,14 @@ def check_setup(site: Site) -> None:
     assert "No server was changed" not in setup(LOCATION) and (site.directory / "called").exists()
 
 
+def unmount_below(directory: str) -> None:
+    """A node that was killed leaves its volumes mounted."""
+    points = [line.split()[1] for line in Path("/proc/self/mounts").read_text().splitlines()]
+    for point in reversed(points):
+        if point.startswith(f"{directory}/"):
+            attempt("umount", "--lazy", point)
+
+
 CHECKS: dict[str, Callable[[Site], None]] = {
     "disaster": check_disaster,
     "interruptions": check_interruptions,
@@ -403,6 +412,7 @@ def main(binary: str, *chosen: str) -> None:
     for check in chosen or CHECKS:
         with ExitStack() as cleanup:
             directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="quorate-comeback-"))
+            cleanup.callback(unmount_below, directory)
             CHECKS[check](Site(str(Path(binary).resolve()), Path(directory), cleanup))
         print(f"ok: {check}", flush=True)
 
