@@ -12,7 +12,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use quorate_apps::record::{APPS, NODES, View, encode};
+use quorate_apps::data::replicas::Replicas;
+use quorate_apps::record::{APPS, NODES, State, View, encode};
 use quorate_apps::values::{Id, Name};
 use quorate_cluster::client::{ClusterError, Connection};
 use quorate_cluster::cluster::Read;
@@ -170,6 +171,8 @@ pub struct Coverage {
     pub ended: Vec<Schedule>,
     /// The applications whose data nothing backs up, while the operator has not answered.
     pub unprotected: Vec<Name>,
+    /// While backups are off: the applications whose own `snapshots` have stopped.
+    pub stalled: Vec<Name>,
 }
 
 /// Judges the backups of `mesh`. `members` is empty if the cluster's members are unknown.
@@ -193,6 +196,7 @@ pub async fn assess<C: Connection>(
     match &coverage.plan {
         Some(plan) if plan.location.is_some() => {
             coverage.parts = parts(cluster, plan, &view, read).await?;
+            return Ok(coverage);
         }
         None if coverage.schedules.is_empty() => {
             let bare = view.apps().filter(|(_, app)| app.definition.snapshots.is_none());
@@ -201,7 +205,29 @@ pub async fn assess<C: Connection>(
         }
         _ => {}
     }
+    let names = view.apps().map(|(name, _)| name);
+    coverage.stalled =
+        names.filter(|it| has_stalled(&view, it, cluster.wall().0)).cloned().collect();
     Ok(coverage)
+}
+
+/// Returns whether an application's primary reports a problem, and has long shipped nothing to the
+/// definition's location. A new server may lack the credentials for that.
+fn has_stalled(view: &View, name: &Name, now_ms: u64) -> bool {
+    let Some(definition) = view.app(name).map(|it| &it.definition) else { return false };
+    let Some(settings) = &definition.snapshots else { return false };
+    let mut instances = view.reports(name);
+    let Some((node, ready)) = instances.find(|(_, it)| it.state == State::Ready) else {
+        return false;
+    };
+
+    let interval_ms = if settings.ship.0 == 0 { settings.every.0 } else { settings.ship.0 };
+    let mut reports =
+        definition.copy_order().filter_map(|it| Replicas::of(view, name, it).report(node));
+    reports.any(|report| {
+        let behind_ms = now_ms.saturating_sub(report.snapshot_ms.unwrap_or(ready.since_ms));
+        !report.why.is_empty() && behind_ms > interval_ms + BEHIND_MS.0
+    })
 }
 
 /// Reads the records whose keys continue [`PREFIX`] with `kind`, by their keys.

@@ -317,8 +317,33 @@ pub(super) fn check_applications(rng: &mut Rng) -> Result<(), String> {
         "an answer ends the question",
     );
 
+    check_own_snapshots(world);
     check_stopped(world, &name, &answer(world, Some("s3://bucket/prod")));
     world.result()
+}
+
+/// The primary has moved to a server that lacks the credentials of the definition's location.
+fn check_own_snapshots(world: &World) {
+    let definition = json!({
+        "name": "wiki",
+        "run": ["wiki"],
+        "database": {"main": {"path": "main.db"}},
+        "snapshots": {"to": "/snapshots"},
+    });
+    let name: Name = parse(json!("wiki"));
+    world.put(Key::App(name.clone()).text(), &json!({"definition": definition, "build": 1}));
+    let ready = json!({"state": "ready", "build": 1, "since_ms": world.now_ms.get()});
+    world.put(Key::Report(name.clone(), node(1)).text(), &ready);
+
+    let has_problem = world.one_in(2);
+    let report = json!({"why": if has_problem { "no credentials" } else { "" }});
+    world.put(Key::Copy(name.clone(), parse(json!("main")), node(1)).text(), &report);
+    world.advance(600_000);
+    let is_reported = assess(world, &[]).stalled == [name];
+    world.ensure(
+        is_reported == has_problem,
+        "snapshots that fail are a lapse, and a slow first one is none",
+    );
 }
 
 fn define_stopped(world: &World) -> Name {

@@ -48,6 +48,7 @@ pub(crate) async fn assess(handles: &NodeHandles, read: Read) -> Result<Coverage
         at_ms: now_ms(),
         parts: found.parts.into_iter().map(part).collect(),
         schedules: working.chain(found.ended.into_iter().map(|it| schedule(it, true))).collect(),
+        stalled: found.stalled.iter().map(ToString::to_string).collect(),
         unprotected: found.unprotected.iter().map(ToString::to_string).collect(),
     })
 }
@@ -96,6 +97,15 @@ pub(crate) fn judge(coverage: &CoverageDoc) -> Option<CheckDoc> {
             "the backups that {node} made to {location} have ended, the last at {}: run `quorate backup \
              enable LOCATION`, or `quorate backup disable` if you want none",
             utc(*last_ms)
+        );
+        return Some(CheckDoc::fail(NAME, finding));
+    }
+
+    if let Some(first) = coverage.stalled.first() {
+        let finding = format!(
+            "the snapshots of {} have stopped: see `quorate app status {first}`, or run `quorate backup \
+             enable LOCATION`, which needs nothing on the servers",
+            listed(coverage.stalled.iter().map(String::as_str))
         );
         return Some(CheckDoc::fail(NAME, finding));
     }

@@ -154,7 +154,7 @@ impl Source for Followed<'_> {
 
     async fn prune(&self, backup: &Receipt) -> Option<String> {
         let mut created = backup.created.clone();
-        backup.destination.prune(&mut created).await;
+        backup.destination.prune_in(&backup.repository, &mut created).await;
         defect(&created)
     }
 

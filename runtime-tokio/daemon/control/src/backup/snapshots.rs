@@ -119,15 +119,26 @@ impl Destination {
 
     /// Deletes expired snapshots and unneeded increments.
     pub(super) async fn prune(&self, created: &mut CreatedDoc) {
-        if let Err(failure) = self.try_prune(created).await {
+        match self.open().await {
+            Ok(repository) => self.prune_in(&repository, created).await,
+            Err(failure) => created.retention_error = Some(failure.message),
+        }
+    }
+
+    /// The same in a repository that is open already.
+    pub(super) async fn prune_in(&self, repository: &Repository, created: &mut CreatedDoc) {
+        if let Err(failure) = self.try_prune(repository, created).await {
             created.retention_error = Some(failure.message);
         }
     }
 
-    async fn try_prune(&self, created: &mut CreatedDoc) -> Result<(), Failure> {
-        let repository = self.open().await?;
+    async fn try_prune(
+        &self,
+        repository: &Repository,
+        created: &mut CreatedDoc,
+    ) -> Result<(), Failure> {
         let latest = Stored::from(&created.backup);
-        let pruned = prune(&Chains(&repository), &self.settings, &latest).await;
+        let pruned = prune(&Chains(repository), &self.settings, &latest).await;
         if let Some(collected) = pruned.map_err(failure)? {
             created.retention_error = collected.postponed.filter(|_| collected.is_blocked);
             created.deleted = collected.deleted;

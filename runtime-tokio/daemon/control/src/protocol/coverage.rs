@@ -21,6 +21,8 @@ pub struct CoverageDoc {
     pub schedules: Vec<NodeScheduleDoc>,
     /// The applications whose data nothing backs up, while the operator has not answered.
     pub unprotected: Vec<String>,
+    /// While the cluster's backups are off: the applications whose own `snapshots` have stopped.
+    pub stalled: Vec<String>,
 }
 
 /// The backup of one application, or of everything but the applications' data.

@@ -17,7 +17,8 @@ pub(super) async fn export(out: &mut Exposition, state: &ApiState, names_apps: b
         "Backups of the cluster or of applications that have lapsed",
     );
     let lapsed = found.parts.iter().filter(|it| it.state.is_failure() && !it.definition_only);
-    out.sample(&[], lapsed.count() + found.schedules.iter().filter(|it| it.ended).count());
+    let ended = found.schedules.iter().filter(|it| it.ended);
+    out.sample(&[], lapsed.count() + ended.count() + found.stalled.len());
     out.gauge(
         "quorate_backup_cluster_time_seconds",
         "Unix timestamp up to which everything but the applications' data is backed up; 0 before the first backup",

@@ -96,6 +96,9 @@ impl Show for CoverageDoc {
                 writeln!(out, "    {error}")?;
             }
         }
+        for name in &self.stalled {
+            writeln!(out, "the snapshots of {name} have stopped: see `quorate app status {name}`")?;
+        }
         self.schedules.iter().try_for_each(|it| writeln!(out, "{}", schedule_line(it)))
     }
 
