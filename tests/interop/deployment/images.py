@@ -219,22 +219,6 @@ class Docker(unittest.TestCase):
             self.assertTrue(all(image in it.engine.ids() for it in self.hosts))
             self.await_version(version)
 
-
-class Podman(Docker):
-    kinds = ("podman", "podman", "podman")
-
-    def test_a_node_waits_while_the_image_is_exported_for_another(self) -> None:
-        a, _, _ = self.cluster()
-        a.stop()
-        slow = self.enterContext(SlowExport(a.engine))
-        a.env = {**(a.env or {}), "DOCKER_HOST": slow.url}
-        a.start()
-        a.retry("reg", "put", "restarted", "yes")
-        image = a.engine.build("shop", "1")
-        self.assertIn("exit 0", a.apply("shop"))
-        self.assertTrue(slow.busy_until, "nothing was exported")
-        self.assertEqual([it.engine.ids() for it in self.hosts], [{image}] * 3)
-
     def test_a_backup_brings_a_built_image_back(self) -> None:
         a, b, c = self.cluster()
         # It has no engine, and so reads the image from another node.
@@ -279,6 +263,22 @@ class Podman(Docker):
         alone.retry("backup", "restore", folder, "--id", 3, "--app", "shop", "--yes", *BACKUP_KEY)
         alone.run("app", "start", "shop")
         until("it runs alone", lambda: alone.running_version() == "2", interval_s=0.5, tolerate=(CommandError,))
+
+
+class Podman(Docker):
+    kinds = ("podman", "podman", "podman")
+
+    def test_a_node_waits_while_the_image_is_exported_for_another(self) -> None:
+        a, _, _ = self.cluster()
+        a.stop()
+        slow = self.enterContext(SlowExport(a.engine))
+        a.env = {**(a.env or {}), "DOCKER_HOST": slow.url}
+        a.start()
+        a.retry("reg", "put", "restarted", "yes")
+        image = a.engine.build("shop", "1")
+        self.assertIn("exit 0", a.apply("shop"))
+        self.assertTrue(slow.busy_until, "nothing was exported")
+        self.assertEqual([it.engine.ids() for it in self.hosts], [{image}] * 3)
 
 
 class Mixed(Docker):
