@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Three nodes keep mocks of the providers up to date while they die, and report names that lead to dead ones.
 
-cargo xtask python tests/e2e/dns/dns_checks.py BINARY [lookups | cloudflare | hetzner | command]...
+cargo xtask python tests/e2e/dns/dns_checks.py BINARY [lookups | cloudflare | hetzner | command | restore]...
 
 Each check runs in a network that has only loopback, with a hosts file of its own, so it needs root.
 """
@@ -217,6 +217,34 @@ def check_command(site: Site) -> None:
     token.unlink()
 
 
+def check_restore(site: Site) -> None:
+    """A restored cluster leaves the names to the original, until it is told to take them."""
+    mock = Cloudflare("example.com")
+    connect = ("dns", "connect", "cloudflare", "--api-url", mock.url)
+    site.up.run(*connect, input=TOKEN)
+    key, backup = site.directory / "key", site.directory / "backup.tar"
+    key.write_text("a passphrase for the backup")
+    site.up.run("backup", "create", backup, "--passphrase-file", key)
+
+    address = "203.0.113.4"
+    run("ip", "address", "add", address, "dev", "lo")
+    flags = ("--apps", "--ingress-http", "0.0.0.0:84")
+    with Node(site.up.binary, site.directory / "dan", *flags, listen=f"{address}:4470") as dan:
+        dan.timeout_s = PATIENCE_S
+        dan.start()
+        dan.run("backup", "restore", backup, "--passphrase-file", key, "--yes")
+        restored = Site(site.directory, {"dan": dan})
+        restored.expect_problem("whose backup was restored here, and is not used")
+        until("it knows only itself", lambda: [it["node"] for it in dan.json("dns", "status")["servers"]] == [dan.id])
+        assert f"{SHOP} is left alone" in dan.run(*connect, input=TOKEN) and mock.addresses(SHOP) == ALL
+
+        for node in site.nodes.values():
+            node.kill()
+        dan.run(*connect, *(f"--replaces={it}" for it in ALL), input=TOKEN)
+        assert mock.addresses(SHOP) == {address}
+    site.nodes["ada"].start()
+
+
 def check_secrecy(site: Site) -> None:
     for command in (["dns", "status"], ["status"], ["doctor"], ["audit"], ["secret", "list"]):
         assert TOKEN.encode() not in site.up.attempt("--json", *command).stdout, command
@@ -229,6 +257,7 @@ CHECKS: dict[str, Callable[[Site], None]] = {
     "cloudflare": check_cloudflare,
     "hetzner": check_hetzner,
     "command": check_command,
+    "restore": check_restore,
 }
 
 
