@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -148,9 +149,10 @@ def await_backups(node: Node) -> None:
 
     def is_current() -> bool:
         parts = json.loads(node.attempt("--json", "backup", "status").stdout)["parts"]
-        return bool(parts) and all(it["state"] == "current" and it["current_ms"] >= now_ms for it in parts)
+        assert parts and all(it["state"] == "current" and it["current_ms"] >= now_ms for it in parts), parts
+        return True
 
-    until("the backups are current", is_current, PATIENCE_S, interval_s=1)
+    until("the backups are current", is_current, PATIENCE_S, interval_s=1, tolerate=(AssertionError,))
 
 
 def destroy(nodes: list[Node]) -> None:
@@ -190,6 +192,7 @@ def check_disaster(site: Site) -> None:
     await_backups(old[0])
     time.sleep(10)
     destroy(old)
+    first_snapshots = site.s3.names("prod/apps/idle/backups/")
 
     new = site.cluster("dee", "eli", "fay")
     assert "passphrase" in site.refusal(new[1], QUORATE_BACKUP_PASSPHRASE="wrong")
@@ -211,6 +214,9 @@ def check_disaster(site: Site) -> None:
     site.s3.refusal = lambda _method, _key: None
     destroy(new)
 
+    # As if the second cluster had been lost before it shipped this application.
+    for key in set(site.s3.names("prod/apps/idle/backups/")) - set(first_snapshots):
+        del site.s3.objects[key]
     (last,) = site.cluster("gus")
     site.restore(last)
     for name, before in starts.items():
@@ -266,7 +272,11 @@ def check_interruptions(site: Site) -> None:
     check_loss("wiki", wiki, site.start_after("wiki", wiki))
 
     assert "already been restored" in site.restore(new[2], "--yes")
-    assert site.start_after("shop", None) == shop and new[2].text("reg", "get", "colour") == "blue"
+    assert new[2].text("reg", "get", "colour") == "blue"
+    # The application may have moved since, but no repetition has taken its data back.
+    later = [Start(path) for path in sorted(site.directory.glob("shop.*.journal")) if path >= shop.path]
+    for before, after in pairwise(it for it in later if len(it.lines()) > 1):
+        assert after["found"] >= before.last_row
     assert site.start_after("blog", blog)["found"] >= blog.last_row - 10 * MAX_LOSS_S
     await_backups(new[0])
     assert b"is unfinished" not in new[2].attempt("doctor").stdout
