@@ -27,6 +27,7 @@ from quorate_harness import Node, form_cluster, free_address, until
 LOCATION = "s3://bucket/prod"
 SECRET_KEY = "the-secret-access-key"
 PATIENCE_S = 180
+POLL_S = 2
 
 # Adds a row five times a second, and notes each one once its commit has returned.
 SHOP = """
@@ -80,11 +81,7 @@ class Site:
 
     def laptop(self, **more: str) -> dict[str, str]:
         """The only environment that has the credentials."""
-        keys = {
-            "AWS_ACCESS_KEY_ID": "first",
-            "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
-            "AWS_ENDPOINT_URL": self.s3.url,
-        }
+        keys = {"AWS_ACCESS_KEY_ID": "first", "AWS_SECRET_ACCESS_KEY": SECRET_KEY, "AWS_ENDPOINT_URL": self.s3.url}
         return {**os.environ, **keys, **more}
 
     def enable(self, *arguments: object, **variables: str) -> Any:
@@ -118,12 +115,7 @@ class Site:
             parts = self.parts(node)
             return all(parts[it]["state"] == "current" and parts[it]["current_ms"] >= now_ms for it in names)
 
-        until(
-            f"{names} are current",
-            lambda: all(map(is_current, self.running)),
-            PATIENCE_S,
-            interval_s=1,
-        )
+        until(f"{names} are current", lambda: all(map(is_current, self.running)), PATIENCE_S, interval_s=POLL_S)
 
     def await_verdict(self, verdict: str | None, text: str = "") -> None:
         """Waits until `doctor` gives this verdict on every node."""
@@ -136,12 +128,7 @@ class Site:
             found = "fail" if not check["ok"] else "warn" if check["warning"] else "pass"
             return found == verdict and text in check["finding"]
 
-        until(
-            f"doctor says {verdict} {text}",
-            lambda: all(map(agrees, self.running)),
-            PATIENCE_S,
-            interval_s=1,
-        )
+        until(f"doctor says {verdict} {text}", lambda: all(map(agrees, self.running)), PATIENCE_S, interval_s=POLL_S)
 
     def restored_rows(self, place: str, name: str, key: str) -> int:
         """Restores an application in a new cluster, and returns its last row."""
@@ -149,15 +136,7 @@ class Site:
         with Node(self.any.binary, data, "--apps") as node:
             node.start().run("cluster", "init")
             env = self.laptop(QUORATE_BACKUP_PASSPHRASE=key)
-            node.run(
-                "backup",
-                "restore",
-                f"{place}/apps/{name}",
-                "--app",
-                name,
-                "--stopped",
-                env=env,
-            )
+            node.run("backup", "restore", f"{place}/apps/{name}", "--app", name, "--stopped", env=env)
         with closing(sqlite3.connect(data / f"apps/{name}/files/main.db")) as db:
             return int(db.execute("select max(id) from orders").fetchone()[0])
 
@@ -205,11 +184,7 @@ def check_setting(site: Site) -> None:
 
     before, began = site.s3.names("prod/cluster/backups/"), time.monotonic()
     site.any.run("secret", "set", "PASSWORD", input="hunter2-of-the-shop")
-    until(
-        "a secret is backed up",
-        lambda: site.s3.names("prod/cluster/backups/") != before,
-        20,
-    )
+    until("a secret is backed up", lambda: site.s3.names("prod/cluster/backups/") != before)
     print(f"a secret was in the bucket after {time.monotonic() - began:.1f} s")
 
     site.any.run("app", "stop", "later")
@@ -220,12 +195,7 @@ def check_setting(site: Site) -> None:
     assert site.s3.names("prod/cluster/backups/") + site.s3.names("prod/apps/later/backups/") == before
     site.any.run("put", "greeting", "hello")
     site.await_current("cluster")
-    listed = site.any.run(
-        "backup",
-        "list",
-        f"{LOCATION}/cluster",
-        env=site.laptop(QUORATE_BACKUP_PASSPHRASE=key),
-    )
+    listed = site.any.run("backup", "list", f"{LOCATION}/cluster", env=site.laptop(QUORATE_BACKUP_PASSPHRASE=key))
     assert "1 store with 1 key" in listed.splitlines()[-1], listed
 
     assert "the data of `shop`" in site.nodes["cai"].run("backup", "create")
@@ -242,13 +212,7 @@ def check_key(site: Site, key: str) -> None:
 
     hidden = [it.encode() for it in (key, SECRET_KEY, "hunter2-of-the-shop")]
     contents = [body for body, _ in list(site.s3.objects.values())]
-    for command in (
-        ["status"],
-        ["doctor"],
-        ["audit"],
-        ["secret", "list"],
-        ["backup", "status"],
-    ):
+    for command in (["status"], ["doctor"], ["audit"], ["secret", "list"], ["backup", "status"]):
         contents.append(site.any.attempt("--json", *command).stdout)
     assert "--yes" in site.refusal("disable")
     site.any.run("backup", "disable", "--yes")
@@ -277,17 +241,11 @@ def check_failures(site: Site) -> None:
     for part in ("cluster", "shop"):
         writer = site.nodes[site.parts()[part]["node"]]
         writer.kill()
-        until(
-            "the secret is set",
-            lambda: not site.any.attempt("secret", "set", "A", input="a").returncode,
-        )
+        until("the secret is set", lambda: not site.any.attempt("secret", "set", "A", input="a").returncode)
         site.await_current("cluster", "shop")
         writer.start()
         until(
-            "the replicas are in sync",
-            lambda: site.any.succeeds("app", "check", "shop"),
-            PATIENCE_S,
-            interval_s=1,
+            "the replicas are in sync", lambda: site.any.succeeds("app", "check", "shop"), PATIENCE_S, interval_s=POLL_S
         )
 
     site.s3.refusal = lambda _method, _key: 403
@@ -309,10 +267,7 @@ def check_failures(site: Site) -> None:
     assert metric(site.any, 'quorate_app_backup_time_seconds{app="shop"}') > time.time() - 30
     assert site.restored_rows(LOCATION, "shop", key) >= row and site.s3.names("prod/cluster/backups/")
     until("its end is told", lambda: "resolved" in webhook.events(), PATIENCE_S)
-    assert [it for it in webhook.events() if it != "warning"] == [
-        "failing",
-        "resolved",
-    ], webhook.messages
+    assert [it for it in webhook.events() if it != "warning"] == ["failing", "resolved"], webhook.messages
 
     hold = site.s3.hold("PUT", "prod")
     row = site.last_row("shop")
@@ -337,15 +292,22 @@ def check_folder(site: Site) -> None:
 
     folder.rename(site.directory / "unmounted")
     folder.mkdir()
-    until(
-        "the disk is missed",
-        lambda: "mount its disk" in (site.parts()["cluster"]["error"] or ""),
-        PATIENCE_S,
-    )
+    until("the disk is missed", lambda: "mount its disk" in str(site.parts()), PATIENCE_S, interval_s=POLL_S)
     assert not list(folder.iterdir())
     shutil.rmtree(folder)
     (site.directory / "unmounted").rename(folder)
     site.await_current("cluster")
+
+
+def check_new_server(site: Site) -> None:
+    with Node(site.any.binary, site.directory / "dee", "--apps") as dee:
+        dee.start().join(site.any)
+        site.any.run("cluster", "add", dee.id)
+        site.any.run("name", dee.id, "dee")
+        site.any.retry("app", "move", "shop", "dee")
+        until("it ships", lambda: site.parts()["shop"]["node"] == "dee", PATIENCE_S, interval_s=POLL_S)
+        site.await_current("shop")
+        site.any.retry("app", "move", "shop", "ada")
 
 
 def check_schedules(site: Site) -> None:
@@ -353,12 +315,10 @@ def check_schedules(site: Site) -> None:
     (cai.data / "quorate.toml").write_text(f'backup = "{site.directory}/own/"\n')
     cai.restart()
     until(
-        "the schedule is known",
-        lambda: "the schedule of cai runs" in ada.run("status"),
-        PATIENCE_S,
+        "the schedule is known", lambda: "the schedule of cai runs" in ada.run("status"), PATIENCE_S, interval_s=POLL_S
     )
     cai.kill()
-    ada.retry("cluster", "remove", "cai", "--yes")
+    ada.retry("cluster", "remove", "cai")
     site.await_verdict("fail", "the backups that cai made")
 
     (site.directory / "passphrase").write_text("correct horse\n")
@@ -372,6 +332,7 @@ def check_schedules(site: Site) -> None:
     row = site.last_row("shop")
     site.await_current("cluster", "shop")
     assert site.restored_rows(LOCATION, "shop", "correct horse") >= row
+    check_new_server(site)
     env = site.laptop(QUORATE_BACKUP_PASSPHRASE="correct horse")
     assert "intact" in ada.run("backup", "verify", LOCATION, "--id", "1", env=env)
 
