@@ -232,6 +232,8 @@ const UNUSED: &[&str] = &[
     "backup status",
     // They need a webhook's server.
     "notify",
+    // They need a DNS provider, or a real program.
+    "dns",
     // It needs the kernel's FUSE.
     "mount",
     // They work on local files, without a node.
