@@ -86,7 +86,7 @@ def check_lookups(site: Site) -> None:
     assert problem["ok"] and site.has_metric("quorate_dns_misdirected_names 1")
 
     site.up.retry("cluster", "remove", site.nodes["cai"].id)
-    site.expect_problem(f"{SHOP} still leads to cai, which was removed (203.0.113.3)")
+    site.expect_problem(f"{SHOP} still leads to a server that was removed (203.0.113.3)")
     print(site.up.run("dns", "status"))
     site.set_hosts(ALL - {ADDRESSES["cai"]})
     assert site.up.json("dns", "status")["misdirected"] == [], "it resolves the names anew"

@@ -28,7 +28,7 @@ class HostNames(ServersCase):
         servers.power_off(3)
         until("status warns", lambda: f"{NAME} still leads to s3" in self.quorate("status"), 90, interval_s=1)
         said = self.quorate("server", "replace", "s3", "root@s4", "--yes")
-        self.assertIn(f"{NAME} still leads to s3, which was removed ({ip_of(3)})", said)
+        self.assertIn(f"{NAME} still leads to a server that was removed ({ip_of(3)})", said)
         self.assertIn(ip_of(4), said.splitlines()[-1])
 
         (servers.laptop / "hook.sh").write_text(SCRIPT)

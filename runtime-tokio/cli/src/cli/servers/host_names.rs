@@ -1,9 +1,12 @@
 //! Says what the removal of a server leaves to do in DNS.
 
+use std::net::SocketAddr;
+
 use quorate_core::apps::values::Name;
 use serde_json::Value as Json;
 
 use super::cluster::Cluster;
+use super::machine::Machine;
 use crate::cli::output::note;
 use crate::cli::remote::contexts::Contexts;
 
@@ -12,18 +15,27 @@ use crate::cli::remote::contexts::Contexts;
 pub(super) fn report(name: &Name) {
     let asked = Contexts::load().and_then(|contexts| {
         let (cluster, _) = Cluster::of_context(name, contexts.get(name)?)?;
-        cluster.witness.quorate(&["--json", "dns", "status"])
+        Ok((cluster.witness.quorate(&["--json", "dns", "status"])?, cluster))
     });
-    let Ok(dns) = asked else {
+    let Ok((dns, cluster)) = asked else {
         return note("check that no DNS record leads to the former server: `quorate dns status`");
     };
 
     texts(&dns["warnings"]).for_each(note);
-    let servers = dns["servers"].as_array().into_iter().flatten();
-    let addresses = Vec::from_iter(servers.flat_map(|it| texts(&it["addresses"])));
     if dns["provider"].is_null() && texts(&dns["misdirected"]).next().is_some() {
-        note(&format!("the servers' addresses are now {}", addresses.join(", ")));
+        let addresses = Vec::from_iter(cluster.members.iter().flat_map(|it| addresses(&dns, it)));
+        note(&format!("the servers that answer are at {}", addresses.join(", ")));
     }
+}
+
+/// A server that has just joined may not have recorded its address yet.
+fn addresses(dns: &Json, machine: &Machine) -> Vec<String> {
+    let mut servers = dns["servers"].as_array().into_iter().flatten();
+    if let Some(server) = servers.find(|it| it["node"].as_str() == machine.node()) {
+        return texts(&server["addresses"]).map(str::to_owned).collect();
+    }
+    let advertised = machine.status["address"].as_str().and_then(|it| it.parse().ok());
+    Vec::from_iter(advertised.map(|it: SocketAddr| it.ip().to_string()))
 }
 
 fn texts(list: &Json) -> impl Iterator<Item = &str> {

@@ -205,7 +205,8 @@ impl DnsDoc {
             let name = names.node(node.0);
             let fate = match site.presence(node).await {
                 Presence::Unreachable => format!("{name}, which is unreachable"),
-                Presence::Removed => format!("{name}, which was removed"),
+                // Its name has gone with it.
+                Presence::Removed => "a server that was removed".to_owned(),
                 // It has returned since the lookup.
                 Presence::Up if self.servers.iter().any(|it| it.addresses.contains(&address)) => {
                     continue;
