@@ -9,6 +9,7 @@ use quorate_backup::{Error, Location, Passphrase, RecoveryKey, Repository};
 use quorate_core::apps::values::Span;
 use quorate_core::procedures::backup::plan;
 use quorate_runtime_tokio::node::cluster::Read;
+use quorate_units::format_millis;
 
 use crate::backup::setting::{self, KeyText, Setting};
 use crate::backup::{backups, cluster_failure, failure, probe, schedule, snapshots};
@@ -158,7 +159,8 @@ impl Document for EnabledDoc {
 
 impl Show for EnabledDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        writeln!(out, "backups go to {}, and are kept for {}", self.location, self.keep)?;
+        let keep = format_millis(self.keep.0);
+        writeln!(out, "backups go to {}, and are kept for {keep}", self.location)?;
         writeln!(out, "{} can write, read and delete there", self.tested.join(", "))?;
         if !self.untested.is_empty() {
             let nodes = self.untested.join(", ");
