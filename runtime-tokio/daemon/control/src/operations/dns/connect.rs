@@ -130,16 +130,14 @@ async fn await_outcome(apps: &Apps<'_>, needs_names: bool) -> Result<DnsDoc, Fai
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Service {
-    /// Its DNS records
     Cloudflare,
-    /// One of its floating IPs
     Hetzner,
 }
 
 /// Keep the host names pointing at the servers that work, through a provider's API or a script
 #[derive(Args)]
 struct ConnectArgs {
-    /// The provider, whose API token is read at a prompt or from standard input
+    /// Cloudflare's DNS, or a floating IP at Hetzner. The token is read at a prompt or from standard input
     #[arg(value_enum, required_unless_present = "command")]
     provider: Option<Service>,
     /// A script that a server runs with `DNS_NAMES` and `DNS_ADDRESSES`; the cluster keeps a copy
