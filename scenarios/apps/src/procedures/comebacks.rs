@@ -25,6 +25,7 @@ pub(super) const MARKS: &[&str] = &["came back", "sent elsewhere", "name taken"]
 const NODES: usize = 3;
 const APPS: [&str; 2] = ["blog", "shop"];
 const STEPS: usize = 700;
+const STEP_MS: u64 = 100;
 /// The lost cluster's highest fencing token is below this.
 const FIRST_REVISION: u64 = 1 << 40;
 
@@ -70,12 +71,16 @@ impl Site<'_> {
         if self.world.fails() { Err(Failed) } else { Ok(()) }
     }
 
-    /// Lets each application that may run write.
+    /// Lets time pass, and each application that may run write.
     fn run_programs(&self) {
-        let (world, view) = (self.world, self.world.view());
+        let world = self.world;
+        world.advance(STEP_MS);
         for (index, data) in self.data.borrow_mut().iter_mut().enumerate() {
-            let Some(app) = view.app(&name(index)) else { continue };
-            let runs = app.runs() && world.get(restoring_key(&name(index))).is_none();
+            let Some(record) = world.get(Key::App(name(index)).text()) else { continue };
+            let may_run = || serde_json::from_slice::<App>(&record).is_ok_and(|it| it.runs());
+            let runs = *data != Data::Live
+                && world.get(restoring_key(&name(index))).is_none()
+                && may_run();
             match *data {
                 Data::Foreign => {
                     world.ensure(runs, "a restore leaves a deployed application alone");
