@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use quorate_core::apps::record::{App, Key};
 use quorate_core::cluster::Read;
 use quorate_core::identity::Identity;
-use quorate_core::procedures::secrets::{Needs, key, load, load_webhooks, own_certificates, share};
+use quorate_core::procedures::secrets::{
+    BACKUPS, Needs, key, load, load_webhooks, own_certificates, share,
+};
 use quorate_core::registry::Command;
 use quorate_secrets::{Sealed, Value};
 use quorate_sim::Rng;
@@ -76,7 +78,7 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
 /// A node that has run applications restarts with only an ingress.
 fn check_ingress(world: &World, keeper: &Identity) {
     let ingress = &Identity::from_seed([4; 32]);
-    for (name, seed) in [("certificate:example.com", 101), ("SITE_PEM", 102)] {
+    for (name, seed) in [("certificate:example.com", 101), ("SITE_PEM", 102), (BACKUPS, 103)] {
         let sealed = Sealed::new(name, &Value::from(vec![seed]), [seed; 32], keeper, 0);
         let value = sealed.expect("the key supports encryption").encode().into();
         let put =
@@ -108,6 +110,7 @@ fn check_ingress(world: &World, keeper: &Identity) {
         let has_certificates = reads("certificate:example.com") && reads("SITE_PEM");
         world.ensure(has_certificates, "an ingress gets the certificates");
         world.ensure(reads(NAME) == has_apps, "a node has only the secrets that it needs");
+        world.ensure(reads(BACKUPS) == has_apps, "an ingress does not get the recovery key");
     }
 }
 
