@@ -107,7 +107,12 @@ impl Source {
         let passphrase = key::for_reading(data, &location, self.passphrase_file.as_deref()).await?;
         let repository = Repository::open(&location, passphrase).await.map_err(failure)?;
         if repository.ids().await.map_err(failure)?.is_empty() {
-            return Err(Failure::not_found(format!("there is no backup at {location}")));
+            return Err(Failure::not_found(match restore::is_layout(&location).await? {
+                true => format!(
+                    "{location} has a cluster's backups: append `cluster` or `apps/NAME` to that path"
+                ),
+                false => format!("there is no backup at {location}"),
+            }));
         }
         Ok((location, repository))
     }

@@ -52,6 +52,7 @@ fn tokens_stay_above_an_advanced_revision_through_restarts_and_a_recovery() {
     assert!(net.change(0, advance()).is_err(), "it needs level 5");
     (0..3).for_each(|node| super::upgrade::advertise(&mut net, node, 5));
     assert!(net.ask(0, 5_000, Request::Upgrade { level: 5 }).is_ok());
+    net.run_ms(500);
 
     let follower = net.follower();
     assert_eq!(net.change(follower, advance()), Ok(Reply::Done { revision: first }));

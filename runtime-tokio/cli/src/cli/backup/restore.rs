@@ -22,6 +22,8 @@ use quorate_control::protocol::restore::{CONTINUES_ON, Selection};
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::session::{Session, ended};
 
+pub(super) use layout::is_layout;
+
 use super::progress::Progress;
 use super::{Source, ask, key, print};
 use crate::cli::app::parse_point_in_time;

@@ -19,7 +19,7 @@ use crate::cli::output::note;
 /// Returns whether to restore from the cluster's backups at `location`. It may also have some of
 /// `backup create`, one of which `id` then names in full.
 pub(super) async fn applies(location: &Location, id: Option<&str>) -> Result<bool, Failure> {
-    if matches!(location, Location::File(_)) || ids(&cluster_place(location)).await?.is_empty() {
+    if !is_layout(location).await? {
         return Ok(false);
     }
     let others = ids(location).await?;
@@ -29,6 +29,11 @@ pub(super) async fn applies(location: &Location, id: Option<&str>) -> Result<boo
         ));
     }
     Ok(others.iter().all(|other| Some(other.as_str()) != id))
+}
+
+/// Returns whether `location` has a cluster's backups.
+pub(in crate::cli) async fn is_layout(location: &Location) -> Result<bool, Failure> {
+    Ok(!matches!(location, Location::File(_)) && !ids(&cluster_place(location)).await?.is_empty())
 }
 
 async fn ids(location: &Location) -> Result<Vec<String>, Failure> {
