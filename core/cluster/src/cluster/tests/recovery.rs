@@ -58,7 +58,11 @@ fn tokens_stay_above_an_advanced_revision_through_restarts_and_a_recovery() {
     assert_eq!(net.change(follower, advance()), Ok(Reply::Done { revision: first }));
     let lease = net.lease(0, 60_000);
     assert!(lease > first);
-    net.run_ms(500);
+    // The leader applies each beat first, and a beat takes no revision.
+    let index = |net: &Net, node: usize| net.hosts[node].cluster.registry().index();
+    while (1..3).any(|node| index(&net, node) != index(&net, 0)) {
+        net.run_ms(1);
+    }
     net.assert_equal();
     let registry = net.hosts[0].cluster.registry();
     assert_eq!(Registry::decode(&registry.encode()).as_ref(), Ok(registry));
