@@ -9,6 +9,7 @@
 //! from a ledger in its memory.
 
 mod courier;
+mod destination;
 mod finding;
 mod ledger;
 mod message;
@@ -25,10 +26,11 @@ use quorate_cluster::cluster::Read;
 use crate::Registry;
 use crate::keys::Keys;
 use courier::Courier;
-pub use courier::{Destination, Endpoint, POST_TIMEOUT_MS, Undelivered, Webhooks};
+pub use courier::{POST_TIMEOUT_MS, Undelivered, Webhooks};
+pub use destination::{Destination, Endpoint, Format};
 pub use finding::{Failover, Finding, Observation, Topic};
 pub use ledger::{Delivery, Ledger};
-pub use message::{Event, Format, Message, Payload};
+pub use message::{Event, Message, Payload};
 use watch::Watch;
 
 /// The registry key of the [`Ledger`].

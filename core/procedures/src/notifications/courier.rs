@@ -6,9 +6,10 @@ use alloc::string::String;
 use quorate_apps::values::Id;
 use quorate_secrets::Value;
 
+use super::destination::{Destination, Format};
 use super::finding::{MAX_NAME_BYTES, one_line};
 use super::ledger::Ledger;
-use super::message::{Format, Payload};
+use super::message::Payload;
 
 /// The time after which a request to a webhook fails.
 pub const POST_TIMEOUT_MS: u64 = 8_000;
@@ -16,28 +17,6 @@ const HEARTBEAT_MS: u64 = 60_000;
 /// The delay after a failed request, which doubles with each further one.
 const FIRST_DELAY_MS: u64 = 5_000;
 const LONGEST_DELAY_MS: u64 = 300_000;
-
-/// A webhook of the cluster.
-#[derive(Clone, Debug)]
-pub struct Destination {
-    /// The name by which the operator knows it.
-    pub name: String,
-    /// When it was added, in milliseconds since the Unix epoch.
-    pub added_ms: u64,
-    /// The content of its secret, if this node can read that.
-    pub endpoint: Option<Endpoint>,
-}
-
-/// Where and how messages are sent.
-#[derive(Clone, Debug)]
-pub struct Endpoint {
-    /// Whoever knows it can post there.
-    pub url: Value,
-    /// The form of its requests.
-    pub format: Format,
-    /// Names the cluster in each message.
-    pub label: Option<String>,
-}
 
 /// Why a webhook has not accepted a request.
 #[derive(Clone, Debug)]

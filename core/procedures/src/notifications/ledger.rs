@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 use quorate_apps::values::Id;
 use serde::{Deserialize, Serialize};
 
-use super::courier::Destination;
+use super::destination::{Destination, Format};
 use super::finding::{Failover, Finding, Observation, Topic};
-use super::message::{Event, Format, Message};
+use super::message::{Event, Message};
 use super::watch::{FLAPPING_QUIET_MS, QUIET_MS, Watch};
 
 /// Maximum number of problems that have been told and have not ended. Further ones wait for room.

@@ -8,26 +8,11 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::courier::Endpoint;
+use super::destination::{Endpoint, Format};
 use super::finding::{MAX_NAME_BYTES, one_line};
 
 /// Discord's flag for a message without previews of its links.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
-
-/// The form of a destination's requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// A Slack incoming webhook.
-    Slack,
-    /// A Discord webhook.
-    Discord,
-    /// A topic of ntfy.
-    Ntfy,
-    /// The message's fields.
-    Json,
-    /// No messages, but a regular GET while the cluster has a quorum.
-    Heartbeat,
-}
 
 /// What a message reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
