@@ -44,6 +44,7 @@ mod wal;
 mod write;
 
 pub use compact::{CompactError, Succession};
+pub(crate) use file::Exclusion;
 pub(crate) use file::pass_on_locks;
 use file::{FsyncRecovery, MAGIC, format_or, note_failure};
 use probe::Signals;
@@ -249,9 +250,8 @@ pub fn discard_half_made(path: &Path) -> Result<(), StorageError> {
         other => other.map_err(io_error)?,
     };
     // A process that is creating the file right now holds the lock.
-    if file.try_lock().is_err() {
-        return Ok(());
-    }
+    let Some(_exclusion) = Exclusion::try_new(&file).map_err(io_error)? else { return Ok(()) };
+
     let mut magic = Vec::new();
     Read::by_ref(&mut file).take(MAGIC.len() as u64).read_to_end(&mut magic).map_err(io_error)?;
     if magic.iter().all(|byte| *byte == 0) {

@@ -16,12 +16,14 @@
 //! Rewriting alone is not enough: ext4 writes the data to blocks that it has not recorded as
 //! written.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read};
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::StorageBackend;
+use redb::backends::FileBackend;
 use tracing::warn;
 
 use super::StorageError;
@@ -63,6 +65,26 @@ macro_rules! pass_on_locks {
     )+};
 }
 pub(crate) use pass_on_locks;
+
+/// Keeps redb from opening a log, until it is dropped and the file is closed.
+#[derive(Debug)]
+pub(crate) struct Exclusion {
+    _backend: FileBackend,
+}
+
+impl Exclusion {
+    /// Returns `None` if the log is in use. A file system without locks excludes nobody.
+    pub(crate) fn try_new(file: &File) -> io::Result<Option<Exclusion>> {
+        // redb locks ranges of the file, which the lock of the whole file does not see. That of 0.3.0 does the reverse.
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Ok(None);
+        }
+
+        let backend = FileBackend::new(file.try_clone()?);
+        let locked = backend.try_lock_shared_range(Bound::Unbounded, Bound::Unbounded);
+        Ok((!matches!(locked, Ok(false))).then_some(Exclusion { _backend: backend }))
+    }
+}
 
 /// A redb backend wrapper that records failed fsyncs and recovers from them.
 #[derive(Debug)]

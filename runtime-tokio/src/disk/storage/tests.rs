@@ -118,3 +118,15 @@ fn either_copy_restores_the_other() {
     flip(&folder.join("spare"), 8);
     assert!(Storage::open_with_spare(&folder).unwrap_err().is_damage());
 }
+
+#[test]
+fn a_log_that_is_being_created_is_not_discarded() {
+    let dir = tempfile::tempdir().unwrap();
+    let _storage = Storage::open(dir.path()).unwrap();
+    // redb writes the signature last.
+    let file = File::options().read(true).write(true).open(dir.path().join(FILE_NAME)).unwrap();
+    file.write_all_at(&[0; MAGIC.len()], 0).unwrap();
+
+    discard_half_made(dir.path()).unwrap();
+    assert!(file.metadata().unwrap().len() > 0);
+}

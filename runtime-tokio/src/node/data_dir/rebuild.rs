@@ -13,7 +13,9 @@ use tracing::warn;
 use super::sources::Sources;
 use crate::disk::damage::{Finding, Repair};
 use crate::disk::files;
-use crate::disk::storage::{self, FILE_NAME, Replacement, Storage, StorageError, io_error};
+use crate::disk::storage::{
+    self, Exclusion, FILE_NAME, Replacement, Storage, StorageError, io_error,
+};
 use crate::net::frame::{Codec, Lane};
 use crate::node::codec::NodeCodec;
 
@@ -94,11 +96,11 @@ pub(super) fn rebuild<T>(
 ) -> Result<T, StorageError> {
     let file = dir.join(FILE_NAME);
     // The directory's lock stands in for that of a log which is missing or unreadable.
-    let locks = [Some(File::open(dir).map_err(io_error)?), File::open(&file).ok()];
-    if locks
-        .iter()
-        .flatten()
-        .any(|lock| matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)))
+    let directory = File::open(dir).map_err(io_error)?;
+    let log =
+        File::open(&file).ok().map(|log| Exclusion::try_new(&log)).transpose().map_err(io_error)?;
+    if matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock))
+        || matches!(log, Some(None))
     {
         return Err(StorageError::Locked { path: dir.to_owned() });
     }
