@@ -195,7 +195,8 @@ impl Ranges {
             self.logged.push(Logged { ticket, before, after: self.model.revision, verdict });
         } else {
             self.model.pass();
-            self.model.is_dense |= *payload == Payload::Level(Level::V4.number());
+            self.model.is_dense |=
+                matches!(*payload, Payload::Level(level) if level >= Level::V4.number());
         }
         Ok(())
     }
@@ -535,7 +536,7 @@ fn with_workload(seed: u64, mut plan: Plan<Op>, late: SimTime) -> (Ranges, Plan<
         copies: Default::default(),
         model: Model::default(),
         keys,
-        level: if seed % 4 < 2 { Level::V3 } else { Level::V4 },
+        level: [Level::V3, Level::V3, Level::V4, Level::V5][(seed % 4) as usize],
         commands: SortedMap::new(),
         unlogged: Vec::new(),
         logged: Vec::new(),

@@ -58,6 +58,11 @@ fn check_result(
 
 impl Store {
     fn execute(&mut self, command: kv::Command) -> Result<(), String> {
+        // A leader does not propose a command above the cluster's level.
+        if Command::Kv(command.clone().into()).level() > self.registry.level() {
+            return Ok(());
+        }
+
         let expected = self.model.apply(&command);
         if let kv::Command::Txn(txn) = &command
             && txn.is_read_only()
@@ -211,9 +216,9 @@ fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         fence: None,
     };
     apply(&mut registry, 0, Act::Command(reserved));
-    registry.raise(2, rng.any(&[Level::V3, Level::V4]));
+    registry.raise(2, rng.any(&[Level::V3, Level::V4, Level::V5]));
     let mut model = Model::of(registry.items(), 2);
-    model.is_dense = registry.level() == Level::V4;
+    model.is_dense = registry.level() >= Level::V4;
     model.trimmed = 1;
     let client = Client { keys: 4 << rng.below(4), seen: 0, last_key: 0 };
     let mut store = Store { registry, model, client, now_ms: 0, times_ms: Vec::new() };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::registry::kv::{
-    self, Branch, CHOSEN_LEASES, Command, Compare, Keys, Op, Operand, Outcome, Put,
+    self, Branch, CHOSEN_LEASES, Command, Compare, Keys, MAX_REVISION, Op, Operand, Outcome, Put,
     RESERVED_PREFIX, Select, SortBy, Txn,
 };
 use quorate_core::registry::{Item, MAX_OPS, Relation};
@@ -295,8 +295,8 @@ impl Model {
         self.revision += 1;
         let changes = self.changes.len();
         let verdict = self.execute(command);
-        let is_import = matches!(command, Command::Import { .. });
-        if self.is_dense && self.changes.len() == changes && !is_import {
+        let starts_history = matches!(command, Command::Import { .. } | Command::Advance(_));
+        if self.is_dense && self.changes.len() == changes && !starts_history {
             self.states.remove(&self.revision);
             self.revision -= 1;
         }
@@ -341,6 +341,11 @@ impl Model {
                 refuse(!is_granted, "its lease exists, or is invalid")?;
             }
             Command::SetQuota { bytes, .. } => self.quota_bytes = bytes.or(self.quota_bytes),
+            Command::Advance(revision) => {
+                refuse(revision >= MAX_REVISION, "its revision is too high")?;
+                self.revision = self.revision.max(revision);
+                self.compacted = self.revision;
+            }
             _ => unimplemented_by_the_model(command),
         }
         Ok(())

@@ -35,6 +35,7 @@ impl Vocabulary for Client {
             [.., "end"] if !rng.one_in(4) => u64::MAX,
             _ if rng.one_in(40) => u64::MAX,
             [.., "limit"] => rng.below(self.keys) >> rng.below(3),
+            ["Advance"] => (self.seen + rng.below(40)).saturating_sub(10),
             ["Compact"] | [.., "create_revision"] => self.seen.saturating_sub(20 + rng.below(20)),
             _ => (self.seen + 1).saturating_sub(rng.below(60) >> rng.below(3)),
         }
