@@ -190,7 +190,8 @@ impl Rules {
     /// Returns whether an address may be published.
     #[must_use]
     pub fn allow(&self, address: IpAddr) -> bool {
-        self.allows_private || is_public(address) || bug!(private_address_is_published)
+        bug!(private_address_is_published => return true);
+        self.allows_private || is_public(address)
     }
 }
 

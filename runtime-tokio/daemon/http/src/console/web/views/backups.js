@@ -56,8 +56,14 @@ function details({ location, every_ms, failures, error, last }) {
     ]);
   return [
     error ? notice('bad', sentence(capitalized(error))) : nothing,
-    panel('Latest backup of this node', latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/')),
-    panel('Schedule of this node', schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.'))),
+    panel(
+      'Latest backup of this node',
+      latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/'),
+    ),
+    panel(
+      'Schedule of this node',
+      schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.')),
+    ),
   ];
 }
 
