@@ -193,7 +193,7 @@ pub(crate) fn certificate_warnings(
 pub(crate) fn job_warnings(name: &Name, doc: &DeploymentDoc) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for JobDoc { name: job, runs, .. } in &doc.jobs {
-        let mut warn = |text| all.push((job.to_string(), text));
+        let mut warn = |text| all.push((job.clone(), text));
         if let Some(run) = runs.last().filter(|run| run.due_ms > now_ms() + CLOCK_TOLERANCE_MS) {
             warn(format!(
                 "the job `{job}` last ran for {}, which is in the future, so it may skip occurrences: check the clocks",
