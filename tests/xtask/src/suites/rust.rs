@@ -48,13 +48,18 @@ const SLOW: [&str; 21] = [
 ];
 /// The modules of process tests for features that share little code with the rest. They run
 /// where the `SLOW` tests do.
-const NIGHTLY_MODULES: [&str; 14] = [
+const NIGHTLY_MODULES: [&str; 20] = [
+    "addresses::",
+    "audit::",
     "clients::",
+    "events::",
     "import::",
     "keys::",
     "lan::",
     "long::",
+    "mesh::",
     "mirror::",
+    "monitoring::",
     "networks::",
     "portable::",
     "proofs::",
@@ -62,6 +67,7 @@ const NIGHTLY_MODULES: [&str; 14] = [
     "recorder::",
     "rollout::",
     "sealing::",
+    "stores::",
     "zones::",
 ];
 
