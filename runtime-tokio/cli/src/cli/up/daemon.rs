@@ -197,6 +197,18 @@ async fn configure(
 }
 
 impl Daemon {
+    /// Starts the work that a node does for its cluster. It ends when the result is dropped.
+    fn start_duties(&self, data: &Path, discovery: &Discovery) -> impl Sized + use<> {
+        let ingress = discovery.ingress_address();
+        (
+            background(backup::serve(self.handles(data))),
+            background(quorate_control::serve_health(self.handles(data))),
+            background(quorate_control::serve_restores(self.handles(data))),
+            background(quorate_control::notifier::serve(self.handles(data))),
+            background(quorate_control::dns::serve(self.handles(data), ingress)),
+        )
+    }
+
     /// Serves until a stop signal or a fatal error, then shuts the subsystems down in order.
     pub(super) async fn serve(
         self,
@@ -206,13 +218,8 @@ impl Daemon {
         signals: &mut StopSignals,
         (server, listener, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
-        let backing_up = background(backup::serve(self.handles(data)));
+        let duties = self.start_duties(data, &discovery);
         let auditing = background(audit::serve(self.handles(data), audit_keep));
-        let reporting = background(quorate_control::serve_health(self.handles(data)));
-        let restoring = background(quorate_control::serve_restores(self.handles(data)));
-        let notifying = background(quorate_control::notifier::serve(self.handles(data)));
-        let ingress = discovery.ingress_address();
-        let publishing = background(quorate_control::dns::serve(self.handles(data), ingress));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
             background(apps.handle().trace_moves(moves))
@@ -240,7 +247,7 @@ impl Daemon {
             service::stopping();
         }
         listener.iter().for_each(Door::announce_shutdown);
-        drop((backing_up, scrubbing, reporting, restoring, notifying, publishing));
+        drop((duties, scrubbing));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
             stop_apps(apps, signals).await;
