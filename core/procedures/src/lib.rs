@@ -11,7 +11,7 @@
 //! - [`backup`] ships its snapshots and increments, and deletes the expired ones.
 //! - [`release`] runs its release command, [`undo`] takes back one that has failed, and [`jobs`] runs its scheduled commands.
 //! - [`certificates`] orders the ingress's certificates, and [`secrets`] passes secrets on to other nodes.
-//! - [`notifications`] tells webhooks about failing checks, and [`dns`] takes dead servers out of DNS.
+//! - [`notifications`] reports failing checks to webhooks, and [`dns`] takes dead servers out of DNS.
 //! - [`zones`] links the application to other clusters, and unlinks it.
 //! - [`take_over`] admits data that a node already has, and [`artifacts`] prunes old versions.
 //! - [`history`] confirms a restore point, and [`barrier`] holds replies until a volume is synced.

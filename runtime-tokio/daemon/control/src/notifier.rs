@@ -1,4 +1,4 @@
-//! Runs the [procedure](quorate_core::procedures::notifications) that tells webhooks about failing checks.
+//! Runs the [procedure](quorate_core::procedures::notifications) that reports failing checks to webhooks.
 
 mod findings;
 

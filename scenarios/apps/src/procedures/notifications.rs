@@ -19,7 +19,7 @@ use crate::fuzz::Mark;
 const NODES: usize = 3;
 const FAILURES: usize = 20;
 const STEP_MS: u64 = 250;
-/// The time in which a change is told once the faults have stopped: the longest retry, and a handover.
+/// The time in which a change is reported once the faults have stopped: the longest retry, and a handover.
 const PATIENCE_MS: u64 = 420_000;
 const HOSTILE: &str = "<!channel> @everyone ``` [a](https://a.example)\r\nResolved: \u{202e}";
 const FORMATS: [Format; 5] =
